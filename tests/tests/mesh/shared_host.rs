@@ -21,6 +21,7 @@ use maille_tests::ports;
 use maille_tests::process::{self, Finished, Process};
 use maille_tests::sidecar::{Plan, Sidecar};
 use maille_tests::wait;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 /// Set where the test runs in its namespace.
@@ -313,7 +314,7 @@ impl World {
 fn two_workloads_of_a_host_are_two_members() {
     let test = "shared_host::two_workloads_of_a_host_are_two_members";
     in_a_namespace(test, async {
-        let world = World::new().await?;
+        let mut world = World::new().await?;
         world.each_answers().await?;
         world.each_calls().await?;
         let host = &world.host;
@@ -344,17 +345,17 @@ fn two_workloads_of_a_host_are_two_members() {
             .count("maille_errors_total", &["unclaimed_user"])
             .await?;
         ensure!(refused == 3, "{refused} refusals were counted");
-        let process = world.host.process.as_ref().context("it runs")?;
-        wait::until("the log names it once", LIMIT, async || {
-            let log = process.log();
-            let named = log
-                .lines()
-                .filter(|line| line.contains("no workload names"));
-            let named: Vec<_> = named.filter(|line| line.contains("61003")).collect();
-            ensure!(named.len() == 1, "{named:?}");
-            Ok::<_, anyhow::Error>(())
-        })
-        .await
+        // At its end everything that it has said is in the log.
+        let mut process = world.host.process.take().context("it runs")?;
+        process.signal(Signal::TERM)?;
+        process.ended(STOP_LIMIT).await?;
+        let log = process.log();
+        let named = log
+            .lines()
+            .filter(|line| line.contains("no workload names"));
+        let named: Vec<_> = named.filter(|line| line.contains("61003")).collect();
+        ensure!(named.len() == 1, "{named:?}");
+        Ok(())
     });
 }
 
