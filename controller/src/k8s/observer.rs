@@ -1,11 +1,12 @@
 //! The controller that leads observes; every other waits for its turn.
 
+mod watches;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt};
 use kube::Client;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -13,7 +14,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_stream::StreamMap;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info, warn};
 
@@ -30,6 +30,8 @@ use crate::agreement::Leading;
 use crate::model::{Applied, Command, Kind, Name, Observe, Proposal, State};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
+
+use watches::Watches;
 
 /// The pause after what was agreed on: a first change goes at once, and those of the next moment go together. A rollout is dozens of them within milliseconds.
 const GATHER: Duration = Duration::from_millis(5);
@@ -229,8 +231,6 @@ impl Observer {
     }
 }
 
-type Watches = StreamMap<Watched, BoxStream<'static, Vec<Sight>>>;
-
 /// One term of observing.
 struct Turn<'a> {
     observer: &'a Observer,
@@ -273,7 +273,7 @@ impl<'a> Turn<'a> {
         states: &mut watch::Receiver<Arc<State>>,
         restored: impl Future<Output = u64>,
     ) -> Option<u64> {
-        let mut watches = Watches::new();
+        let mut watches = Watches::default();
         let kinds = [
             Watched::Nodes,
             Watched::Namespaces,
@@ -303,7 +303,7 @@ impl<'a> Turn<'a> {
             self.observer.metrics.lack(unaddressed);
             tokio::select! {
                 next = watches.next() => match next {
-                    Some((_, sights)) => self.take(sights, &agreed_on(states)),
+                    Some(sights) => self.take(sights, &agreed_on(states)),
                     None => return None,
                 },
                 // What people have written may have been in the way of what is pending.
@@ -315,7 +315,10 @@ impl<'a> Turn<'a> {
                 version = &mut restored => return Some(version),
                 () = reached(self.again) => self.again = None,
             }
-            self.gather(&mut watches, states);
+            // Who may name what has changed, and with it some routes.
+            for seen in self.catalogue.granted() {
+                self.book.saw(seen);
+            }
             let entries = self.catalogue.entries();
             self.entries.send_if_modified(|told| {
                 let differs = !told.ptr_eq(entries);
@@ -325,8 +328,8 @@ impl<'a> Turn<'a> {
             for kind in std::mem::take(&mut self.anew) {
                 watches.insert(kind, self.watch(kind));
             }
-            if self.agree(states).await {
-                tokio::time::sleep(GATHER).await;
+            if watches.during(self.agree(states)).await {
+                watches.during(tokio::time::sleep(GATHER)).await;
             }
         }
     }
@@ -343,17 +346,6 @@ impl<'a> Turn<'a> {
             Watched::Pods => pods(client, self.trust_domain.clone(), self.localities.clone()),
             Watched::Slices => slices(client),
             Watched::Nodes => nodes(client, self.localities.clone()),
-        }
-    }
-
-    /// Takes what else has come by now.
-    fn gather(&mut self, watches: &mut Watches, states: &watch::Receiver<Arc<State>>) {
-        while let Some(Some((_, sights))) = watches.next().now_or_never() {
-            self.take(sights, &agreed_on(states));
-        }
-        // Who may name what has changed, and with it some routes.
-        for seen in self.catalogue.granted() {
-            self.book.saw(seen);
         }
     }
 
@@ -518,9 +510,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use futures_util::future::BoxFuture;
-    use futures_util::stream;
+    use futures_util::{FutureExt, StreamExt, stream};
     use http::StatusCode;
     use serde_json::json;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::ReceiverStream;
     use xds_api::maille::v1::Proxy;
 
     use super::*;
@@ -562,7 +556,7 @@ mod tests {
         let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
         let seen = vec![Sight::Saw(Seen::Namespace("shop".to_owned()))];
         let says = stream::iter([seen]).chain(stream::pending());
-        let mut watches = Watches::new();
+        let mut watches = Watches::default();
         watches.insert(Watched::Namespaces, says.boxed());
         let mut states = log.state();
         let following = turn.follow(watches, &mut states, std::future::pending());
@@ -572,6 +566,32 @@ mod tests {
             assert!(futures_util::poll!(&mut following).is_pending());
         }
         assert!(log.now().mesh().is_of_kubernetes("shop"));
+    }
+
+    #[tokio::test]
+    async fn changes_that_a_connection_hands_over_one_by_one_are_agreed_on_together() {
+        const CHANGES: usize = 1_000;
+        let log = Alone::new();
+        let observer = observer(&log);
+        let mut turn = Turn::new(&observer, 1, "mesh.local".to_owned());
+        let (connection, watch) = mpsc::channel(1);
+        let mut watches = Watches::default();
+        watches.insert(Watched::Namespaces, ReceiverStream::new(watch).boxed());
+        let (mut states, mut agreed) = (log.state(), log.state());
+        let changing = async {
+            for number in 0..CHANGES {
+                let seen = Sight::Saw(Seen::Namespace(format!("shop-{number}")));
+                connection.send(vec![seen]).await.unwrap();
+            }
+            let all = agreed.wait_for(|state| state.mesh().kubernetes().len() == CHANGES);
+            all.await.unwrap();
+        };
+        tokio::select! {
+            _ = turn.follow(watches, &mut states, std::future::pending()) => panic!("it observes no longer"),
+            known = tokio::time::timeout(Duration::from_secs(60), changing) => known.unwrap(),
+        }
+        let entries = usize::try_from(observer.metrics.observations.get()).unwrap();
+        assert!(entries < CHANGES / 4, "{entries} entries of the log");
     }
 
     #[tokio::test]
@@ -590,7 +610,7 @@ mod tests {
                 let kinds = [Watched::Slices, Watched::Pods];
                 let lists = kinds.map(|kind| Sight::List(kind, Vec::new()));
                 let says = stream::iter([Vec::from(lists)]).chain(stream::pending());
-                let mut watches = Watches::new();
+                let mut watches = Watches::default();
                 watches.insert(Watched::Pods, says.boxed());
                 let mut states = log.state();
                 let following = turn.follow(watches, &mut states, std::future::pending());
