@@ -4,6 +4,7 @@ mod writes;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -71,7 +72,7 @@ pub struct Cluster {
     pub controllers: Vec<Controller>,
     /// The administrator.
     pub credentials: Credentials,
-    directory: TempDir,
+    directory: Arc<TempDir>,
 }
 
 impl Cluster {
@@ -109,7 +110,7 @@ impl Cluster {
         let mut cluster = Cluster {
             controllers: Vec::new(),
             credentials: Credentials::load(&directory.path().join("admin"))?,
-            directory,
+            directory: Arc::new(directory),
         };
         for (index, ports) in ports.iter().enumerate() {
             let mut config = cluster.config(&format!("c{}", index + 1), ports);
@@ -203,6 +204,11 @@ impl Cluster {
     /// The directory of everything that belongs to the cluster.
     pub fn path(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Keeps that directory for one who writes there, and may outlive the cluster.
+    pub(crate) fn share_directory(&self) -> Arc<TempDir> {
+        Arc::clone(&self.directory)
     }
 
     /// Where a controller's configuration is.

@@ -2,12 +2,14 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::io::{self, Read, Seek};
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
 /// How much of a log stands in an error.
@@ -18,7 +20,8 @@ const QUOTED_LINES: usize = 30;
 pub struct Process {
     name: String,
     child: Child,
-    log: PathBuf,
+    /// Open all the time: its directory may go before the process does.
+    log: Mutex<File>,
 }
 
 impl Process {
@@ -32,14 +35,14 @@ impl Process {
         program: &Path,
         arguments: &[impl AsRef<OsStr>],
     ) -> anyhow::Result<Process> {
-        let log = directory.join(format!("{name}.log"));
-        let out = File::options().create(true).append(true).open(&log)?;
+        let path = directory.join(format!("{name}.log"));
+        let out = File::options().create(true).append(true).open(&path)?;
+        let log = Mutex::new(File::open(&path)?);
         let child = Command::new(program)
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)
-            .kill_on_drop(true)
             .spawn()
             .with_context(|| format!("starting {}", program.display()))?;
         Ok(Process {
@@ -64,9 +67,13 @@ impl Process {
     /// # Errors
     /// It has ended already.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
-        let pid = self.pid().and_then(|pid| Pid::from_raw(pid.cast_signed()));
+        let pid = self.running();
         let pid = pid.with_context(|| format!("{} has ended already", self.name))?;
         kill_process(pid, signal).with_context(|| format!("signalling {}", self.name))
+    }
+
+    fn running(&self) -> Option<Pid> {
+        Pid::from_raw(self.pid()?.cast_signed())
     }
 
     /// Ends it as `kill -9` does.
@@ -117,7 +124,8 @@ impl Process {
 
     /// All that it and earlier ones of its name have printed.
     pub fn log(&self) -> String {
-        read_log(&self.log)
+        let mut file = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        read_all(&mut file).unwrap_or_else(|error| format!("(no log: {error})"))
     }
 
     /// The end of that.
@@ -128,7 +136,14 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // `kill_on_drop` ends it. What it said helps whoever reads the failed test.
+        if let Some(pid) = self.running()
+            && kill_process(pid, Signal::KILL).is_ok()
+        {
+            // Until its end it may write into a directory that is removed next. To reap it is tokio's part.
+            let ended = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(pid), ended).ok();
+        }
+        // What it said helps whoever reads the failed test.
         if std::thread::panicking() {
             eprintln!("{}", self.tail());
             return;
@@ -142,11 +157,11 @@ impl Drop for Process {
     }
 }
 
-fn read_log(path: &Path) -> String {
-    match std::fs::read(path) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Err(error) => format!("(no log: {error})"),
-    }
+fn read_all(file: &mut File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn tail(name: &str, log: &str) -> String {
@@ -214,4 +229,23 @@ async fn finish(
         out: text(output.stdout),
         err: text(output.stderr),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wait;
+
+    #[tokio::test]
+    #[should_panic(expected = "sidecar panicked at main.rs")]
+    async fn a_panic_fails_the_test_though_the_directory_of_the_log_has_gone() {
+        let directory = tempfile::tempdir().expect("there is room");
+        let script = ["-c", "echo it panicked at main.rs; exec sleep 60"];
+        let process = Process::start("sidecar", directory.path(), Path::new("sh"), &script);
+        let process = process.expect("there is a shell");
+        let has_spoken = async || wait::ensure(!process.log().is_empty(), "it says nothing");
+        let spoken = wait::until("it has spoken", Duration::from_secs(30), has_spoken).await;
+        spoken.expect("echo takes no time");
+        drop(directory);
+    }
 }

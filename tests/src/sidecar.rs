@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use tokio::process::Command;
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
@@ -110,6 +112,8 @@ pub struct Sidecar {
     /// Where that has its administration.
     pub envoy_admin: SocketAddr,
     home: PathBuf,
+    /// Where that is. The last: it goes when the processes have.
+    _directory: Arc<TempDir>,
 }
 
 impl Sidecar {
@@ -151,6 +155,7 @@ impl Sidecar {
             envoy: None,
             envoy_admin,
             home,
+            _directory: cluster.share_directory(),
         };
         let mut config = sidecar.config(cluster, &token);
         change(&mut config);
