@@ -11,6 +11,8 @@ BUILD := cargo build --workspace --bins
 # What tests are compiled with, too: with the examples, the same features hold for both, and nothing is compiled again for the tests.
 BUILD_TESTED := $(BUILD) --examples
 # The controller of the next feature level, which `tests/upgrades` needs. Cargo gives it the other one's name, so it is set aside.
+# It has little to do, and is not optimised.
+BUILD_NEXT := cargo build --workspace --profile test --bin maille-controller --examples --features maille-controller/next-level
 NEXT := $(BIN)/maille-controller-next
 
 # Whom the tests need beside our own programs.
@@ -37,8 +39,8 @@ peers: setup
 # With `--lib` and `--test '*'`: no `main.rs` and no documentation holds a test, and to find that out, cargo would compile and link each of them once more.
 test: setup
 	@tests/peers/fetch $(PEERS) & peers=$$!; \
-	{ $(BUILD_TESTED) --features maille-controller/next-level && cp -f $(BIN)/maille-controller $(NEXT) && $(BUILD_TESTED) && \
-	cargo test --workspace --lib --test '*' --no-run; } || { kill $$peers; exit 1; }
+	{ $(BUILD_NEXT) && cp -f $(BIN)/maille-controller $(NEXT) && $(BUILD_TESTED) && \
+	cargo test --workspace --lib --no-run && cargo test --workspace --profile dev --test '*' --no-run; } || { kill $$peers; exit 1; }
 	@NEXT_CONTROLLER=$(CURDIR)/$(NEXT) tests/run $(PEERS)
 
 # The part of it that needs a Kubernetes.

@@ -143,7 +143,9 @@ fn envoy() -> PathBuf {
 fn build(directory: &Path, with_next: bool) {
     let release = directory.ends_with("release");
     if with_next {
-        cargo(&["--examples", "--features", "maille-controller/next-level"]);
+        cargo(
+            "--profile test --bin maille-controller --examples --features maille-controller/next-level",
+        );
         // Another process of the tests may run what is there: it keeps its file, and the newcomer has another.
         let fresh = directory.join(format!("{NEXT}.{}", std::process::id()));
         std::fs::copy(directory.join("maille-controller"), &fresh)
@@ -151,21 +153,21 @@ fn build(directory: &Path, with_next: bool) {
             .expect("cargo has built it, and the directory is ours");
     }
     cargo(if release {
-        &["--release"]
+        "--bins --release"
     } else {
-        &["--examples"]
+        "--bins --examples"
     });
 }
 
 /// The whole workspace, as the Makefile does: features are unified alike, so nothing is compiled twice.
-fn cargo(arguments: &[&str]) {
+fn cargo(arguments: &str) {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .expect("the crate lies in the workspace");
     let status = Command::new(cargo)
-        .args(["build", "--quiet", "--workspace", "--bins"])
-        .args(arguments)
+        .args(["build", "--quiet", "--workspace"])
+        .args(arguments.split(' '))
         .current_dir(root)
         .status()
         .expect("cargo runs, for it has run this test");
