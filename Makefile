@@ -18,7 +18,7 @@ NEXT := $(BIN)/maille-controller-next
 # Whom the tests need beside our own programs.
 PEERS := envoy grpc grpc-go etcd coredns gateway-api helm kubernetes
 
-.PHONY: dev demo-kubernetes peers test test-kubernetes conformance bench release deb images setup lint
+.PHONY: dev demo-kubernetes peers test test-kubernetes conformance bench release order deb images setup lint
 # Ctrl-C must reach `maille dev`, which cleans up; make itself adds nothing.
 .NOTPARALLEL:
 
@@ -62,6 +62,10 @@ release:
 	cargo build --workspace --release $(BINARIES:%=--bin %)
 	@mkdir -p target/release-bin && cd $(RELEASE) && cp $(BINARIES) $(CURDIR)/target/release-bin/
 	@ls -l target/release-bin
+
+# Where `make bench ARGS=kubernetes` shows that an idle sidecar maps more of its program than it did.
+order: release
+	tests/order
 
 deb: release
 	@cli/packaging/deb target/release-bin target/deb
