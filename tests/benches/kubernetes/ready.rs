@@ -28,6 +28,13 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
         "600 ms",
         "2,800 ms",
     );
+    let [plain, later] = in_turn(cluster, &pod, &with_idle_init_container(&pod)).await?;
+    row(
+        &format!("  by an init container that does nothing, no sidecar ({plain:.0} ms without)"),
+        &format!("{later:.0} ms"),
+        "",
+        "",
+    );
     cluster.install_cni(false).await?;
     let redirected = redirected_by_its_node(cluster, &pod).await?;
     let [plain, later] = in_turn(cluster, &pod, &redirected).await?;
@@ -45,6 +52,16 @@ fn pod() -> Value {
     let mut pod = server_pod("ready");
     // It has no callers who would have to know that it goes.
     pod["metadata"]["annotations"] = json!({"config.maille.dev/stop-delay-seconds": "0"});
+    pod
+}
+
+/// The least that any mesh costs whose init container ends before the application starts.
+fn with_idle_init_container(pod: &Value) -> Value {
+    let mut pod = pod.clone();
+    pod["metadata"]["annotations"] = json!({"maille.dev/inject": "disabled"});
+    pod["spec"]["initContainers"] = json!([{
+        "name": "idle", "image": "localhost/busybox:1", "imagePullPolicy": "Never", "command": ["/bin/true"],
+    }]);
     pod
 }
 
