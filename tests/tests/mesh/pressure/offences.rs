@@ -175,6 +175,19 @@ async fn refused(stream: &mut Stream) -> anyhow::Result<String> {
     Ok(brief(&status.context("the stream does not end")?))
 }
 
+/// The same behind these requests. The refusal may come before the last of them has left.
+async fn refused_for(
+    stream: &mut Stream,
+    requests: impl IntoIterator<Item = DeltaDiscoveryRequest>,
+) -> anyhow::Result<String> {
+    for request in requests {
+        if stream.send(&request).is_err() {
+            break;
+        }
+    }
+    refused(stream).await
+}
+
 fn brief(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
@@ -256,22 +269,19 @@ async fn pings(site: &Site, node: &str) -> anyhow::Result<String> {
 
 async fn another_node(site: &Site, _: &str) -> anyhow::Result<String> {
     let mut stream = unsaid(site).await?;
-    for request in opening("bench/client-1", "client") {
-        stream.send(&request)?;
-    }
-    refused(&mut stream).await
+    refused_for(&mut stream, opening("bench/client-1", "client")).await
 }
 
 async fn many_names(site: &Site, node: &str) -> anyhow::Result<String> {
     let mut stream = begun(site, node).await?;
-    for batch in 0..20 {
+    let batches = (0..20).map(|batch| {
         let names: Vec<String> = (0..50_000)
             .map(|number| format!("out/n-{batch}-{number}.bench:80"))
             .collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        stream.send(&stream::subscribe(TypeUrl::Listener, &names))?;
-    }
-    refused(&mut stream).await
+        stream::subscribe(TypeUrl::Listener, &names)
+    });
+    refused_for(&mut stream, batches).await
 }
 
 async fn long_names(site: &Site, node: &str) -> anyhow::Result<String> {
