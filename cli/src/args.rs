@@ -17,7 +17,8 @@ use clap::{Args, Parser, Subcommand};
 use crate::failure::EXIT_CODES;
 use crate::printer::Format;
 
-/// A service mesh: mutual TLS, balancing, policy and measurement without touching programs.
+/// A service mesh: mutual TLS, load balancing, policy and metrics, without changes to your
+/// applications.
 #[derive(Debug, Parser)]
 #[command(name = "maille", version, max_term_width = 120, after_help = EXIT_CODES, propagate_version = true, disable_help_subcommand = true)]
 pub struct Arguments {
@@ -30,14 +31,14 @@ pub struct Arguments {
 /// What every command understands.
 #[derive(Args, Clone, Debug)]
 pub struct Global {
-    /// How results are printed. They go to standard output; everything else goes to standard error.
+    /// Output format. Results go to standard output; messages go to standard error.
     #[arg(
         short,
         long,
         value_enum,
         default_value_t,
         global = true,
-        value_name = "FORM"
+        value_name = "FORMAT"
     )]
     pub output: Format,
     #[command(flatten)]
@@ -48,19 +49,22 @@ pub struct Global {
 
 /// How to reach the control plane.
 #[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Reaching the controllers")]
+#[command(next_help_heading = "Controller connection")]
 pub struct Reach {
-    /// The directory with client.crt, client.key, ca.crt and endpoints, as `maille-controller init` writes it [env: MAILLE_ADMIN] [default: ~/.config/maille]
+    /// Admin directory with client.crt, client.key, ca.crt and endpoints, as written by
+    /// `maille-controller init` [env: MAILLE_ADMIN] [default: ~/.config/maille]
     #[arg(long, global = true, value_name = "DIR")]
     pub admin: Option<PathBuf>,
-    /// A controller's admin socket on this machine, instead of the network. May be given several times; each is tried. Needs root. [env: MAILLE_SOCKET, comma-separated]
+    /// Connect to a controller's local admin socket instead of over the network. Requires root.
+    /// Repeat to try several sockets [env: MAILLE_SOCKET, comma-separated]
     #[arg(long, value_delimiter = ',', global = true, value_name = "PATH")]
     pub socket: Vec<PathBuf>,
-    /// An admin endpoint (host:port), instead of those that the directory lists; in a Kubernetes cluster the name of a controller's pod, instead of all. May be given
-    /// several times; each is tried.
+    /// Connect to this admin endpoint (host:port) instead of those in the admin directory. On
+    /// Kubernetes, the name of a controller pod. Repeat to try several endpoints.
     #[arg(long, global = true, value_name = "HOST:PORT|POD")]
     pub endpoint: Vec<String>,
-    /// How long a command keeps trying, in seconds. Every controller is tried, and a write keeps its number, so that it is applied once.
+    /// How long to retry, in seconds. Every controller is tried. A retried write is applied only
+    /// once.
     #[arg(long, default_value_t = 15, global = true, value_name = "SECONDS")]
     pub timeout: u32,
 }
@@ -88,15 +92,17 @@ impl Reach {
 
 /// How to reach a Kubernetes cluster, and the control plane in it. The kubeconfig is used where there is no other way to the controllers, or where one of these names it.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Reaching a Kubernetes cluster")]
+#[command(next_help_heading = "Kubernetes connection")]
 pub struct ClusterReach {
-    /// The context of the kubeconfig, instead of the current one. The controllers are then reached through this cluster.
+    /// The kubeconfig context to use instead of the current one. Connects to the controllers
+    /// through that cluster.
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// The kubeconfig. The controllers are then reached through its cluster, whose roles say what you may. [env: KUBECONFIG] [default: ~/.kube/config]
+    /// The kubeconfig file. Connects to the controllers through its cluster, whose RBAC roles
+    /// determine your permissions [env: KUBECONFIG] [default: ~/.kube/config]
     #[arg(long, global = true, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// The namespace in which the controllers are.
+    /// The namespace of the control plane.
     #[arg(
         long,
         default_value = "maille-system",
@@ -120,58 +126,83 @@ impl ClusterReach {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs a whole mesh on this machine: three controllers and a demo of four services, each in a network namespace of its own.
+    /// Run a demo mesh on this machine.
+    ///
+    /// Starts three controllers and four demo services, each in its own network namespace.
     Dev(dev::Dev),
-    /// Prints what brings Maille to a Kubernetes cluster: `maille install | kubectl apply -f -`. Asks no cluster.
+    /// Print the manifests that install Maille on Kubernetes.
+    ///
+    /// Does not contact the cluster. Example: `maille install | kubectl apply -f -`
     Install(install::Install),
-    /// Prints what has the nodes redirect the traffic of pods, so that these need no rights for it: `maille install-cni | kubectl apply -f -`, before `maille install --set cni.enabled=true`.
+    /// Print the manifests of the CNI plugin, which lets pods run without NET_ADMIN.
+    ///
+    /// Run `maille install-cni | kubectl apply -f -` before
+    /// `maille install --set cni.enabled=true`.
     InstallCni(install::InstallCni),
-    /// Prints the same for a cluster that has Maille, with the values that were given then, and those given now over them: `maille upgrade | kubectl apply -f -`.
+    /// Print upgrade manifests, merging new values over the installed ones.
+    ///
+    /// Example: `maille upgrade | kubectl apply -f -`
     Upgrade(install::Upgrade),
-    /// Prints what takes Maille away from a Kubernetes cluster: `maille uninstall | kubectl delete -f -`. Refuses while pods have sidecars, and names them.
+    /// Print the resources to delete to uninstall Maille from Kubernetes.
+    ///
+    /// Fails while pods still have sidecars, and lists those pods. Example:
+    /// `maille uninstall | kubectl delete -f -`
     Uninstall(install::Uninstall),
-    /// Marks workloads and namespaces in files so that their pods get sidecars: `maille inject web.yaml | kubectl apply -f -`. Everything else in them stays as it is.
+    /// Annotate workloads and namespaces in manifests for sidecar injection.
+    ///
+    /// The rest of each file is unchanged. Example: `maille inject web.yaml | kubectl apply -f -`
     Inject(inject::Inject),
-    /// Takes the marks away again, and sidecars that `maille inject --manual` has added.
+    /// Remove injection annotations, and sidecars added by `maille inject --manual`, from
+    /// manifests.
     Uninject(inject::Uninject),
-    /// Checks that the mesh is healthy: controllers, leader, certificates, clients that lag or refuse.
+    /// Check the health of the mesh: controllers, leader, certificates and proxies.
     Check(operate::Check),
-    /// Shows one controller's view: leader, indices, objects, streams, disk.
+    /// Show the status of every controller: leader, indices, objects, xDS streams and disk usage.
     Status(operate::Status),
-    /// Lists, removes and directs the controllers of the cluster.
+    /// List or remove controllers, or transfer leadership.
     Members(operate::Members),
-    /// Writes objects from files, all or none.
+    /// Create or update objects from files, atomically.
     Apply(objects::Apply),
-    /// Shows which clients an apply would send what, before anything is written.
+    /// Preview the configuration that an apply would send to each proxy.
     Diff(objects::Diff),
-    /// Shows the change that is being rolled out, finishes or aborts it.
+    /// Show, finish or abort the staged rollout that is in progress.
     Rollout(objects::Rollout),
-    /// Shows objects. `-o wide` adds whether the last change of each is live, and what clients that are there do otherwise than it says.
+    /// List objects.
+    ///
+    /// `-o wide` also shows whether all proxies have acknowledged each object's last change, and
+    /// warns where a connected client behaves differently from what the object specifies.
     Get(objects::Get),
-    /// Deletes objects.
+    /// Delete objects.
     Delete(objects::Delete),
-    /// Makes and withdraws the one-time tokens by which workloads and controllers join.
+    /// Manage the one-time join tokens for workloads and controllers.
     Token(operate::Token),
-    /// Shows, revokes and verifies certificates, and changes the mesh's root.
+    /// Inspect, revoke and verify certificates, and rotate the root CA.
     Ca(operate::Ca),
-    /// Lists every sidecar: its identity, how far it is, what it refused.
+    /// List proxies with their identity, config version and last rejected update.
     Proxies(operate::Proxies),
-    /// Asks one sidecar, on this machine or in a pod: status, configuration, metrics, log level.
+    /// Query one sidecar, locally or in a pod: status, configuration, metrics or log level.
     Proxy(operate::Proxy),
-    /// Runs an Envoy in the mesh, or prints its bootstrap.
+    /// Run Envoy in the mesh, or print its bootstrap configuration.
     Envoy(envoy::Envoy),
-    /// Prints the bootstrap of a gRPC program that is in the mesh without a sidecar.
+    /// Print the bootstrap configuration of a proxyless gRPC app.
     Grpc(grpc::Grpc),
-    /// Lists the rules of routes of every kind: for each its matches, backends with weights, and timeouts.
+    /// List the rules of all routes with their matches, weighted backends and timeouts.
     Routes(objects::Routes),
-    /// Shows what was called lately: success rate, requests a second, how long answers took, by service or by client.
+    /// Show recent success rate, request rate and latency, by service or by client workload.
+    ///
+    /// Sidecars, Envoys and proxyless gRPC apps report their outbound traffic to the controllers
+    /// every few seconds. The controllers keep the reports in memory for five minutes. Each attempt
+    /// of a retried request counts separately. A value that was not reported is shown as `-`, never
+    /// as 0. Connected clients that send no reports are listed.
     Stat(stat::Stat),
-    /// Saves, inspects and restores snapshots of the whole mesh.
+    /// Back up and restore the mesh with snapshots.
     Snapshot(operate::Snapshot),
-    /// Prints the shell's completion script: `source <(maille completions bash)`.
+    /// Print a shell completion script.
+    ///
+    /// Example: `source <(maille completions bash)`
     #[command(alias = "completion")]
     Completions(operate::Completions),
-    /// Shows the versions of this program and of the controllers.
+    /// Show the versions of the CLI and the controllers.
     Version(operate::Version),
     #[command(hide = true)]
     DevApp(dev::DevApp),

@@ -8,48 +8,54 @@ use clap::{Args, Subcommand, ValueEnum};
 /// `maille dev`
 #[derive(Args, Clone, Debug)]
 pub struct Dev {
-    /// Runs on loopback with explicit listeners: no network namespaces, no redirection, no root. The default without root.
+    /// Run on loopback with explicit listeners, without network namespaces or traffic redirection.
+    /// This is the default when not run as root.
     #[arg(long)]
     pub no_netns: bool,
-    /// Has everything a second time behind Envoy, beside the native workloads [default PATH: target/peers/envoy of the checkout, else `envoy` on the search path]
+    /// Also run a copy of every workload behind Envoy [default PATH: target/peers/envoy in the
+    /// checkout, otherwise `envoy` from $PATH]
     #[arg(long, value_name = "PATH", num_args = 0..=1, require_equals = true)]
     pub envoy: Option<Option<PathBuf>>,
-    /// The Python with gRPC, for programs that are in the mesh without a sidecar beside what `--envoy` shows [default: target/peers/grpc-venv/bin/python of the checkout]
+    /// A Python interpreter with gRPC installed, for the proxyless gRPC apps that run alongside
+    /// `--envoy` [default: target/peers/grpc-venv/bin/python in the checkout]
     #[arg(long, value_name = "PATH", requires = "envoy")]
     pub grpc: Option<PathBuf>,
-    /// Proves instead of showing: runs the checks unattended and ends with 0 if all pass, 1 otherwise.
+    /// Run the end-to-end checks instead of the demo. Exits with 0 if all checks pass, otherwise
+    /// with 1.
     #[arg(long)]
     pub check: bool,
-    /// Only the checks whose name contains this. May be given several times.
+    /// Run only the checks whose name contains this text. Can be repeated.
     #[arg(long, requires = "check", value_name = "TEXT")]
     pub only: Vec<String>,
-    /// How long all controllers stay dead in the outage check, in seconds.
+    /// How long all controllers stay down in the outage check, in seconds.
     #[arg(long, default_value_t = 30, value_name = "SECONDS")]
     pub outage: u32,
-    /// How often the leader is killed to measure how long writes are refused.
+    /// How many times to kill the leader when measuring how long writes are unavailable.
     #[arg(long, default_value_t = 10, value_name = "TIMES")]
     pub kills: u32,
-    /// How many requests the weighted route is measured with.
+    /// Number of requests used to measure the weighted route.
     #[arg(long, default_value_t = 10_000, value_name = "REQUESTS")]
     pub split_requests: u64,
-    /// How many requests each protocol and address family is checked with.
+    /// Number of requests used to check each protocol and address family.
     #[arg(long, default_value_t = 200, value_name = "REQUESTS")]
     pub requests: u64,
-    /// The rate of the steady load during the failover and outage checks, in requests per second.
+    /// Background load during the failover and outage checks, in requests per second.
     #[arg(long, default_value_t = 200, value_name = "RATE")]
     pub rate: u32,
-    /// Where everything that the demo makes is kept while it runs [default: target/dev in a checkout, else the temporary directory]
+    /// Directory for the demo's working files [default: target/dev in a checkout, otherwise the
+    /// temporary directory]
     #[arg(long, value_name = "DIR")]
     pub directory: Option<PathBuf>,
-    /// Keeps logs and configuration of the run after its end.
+    /// Keep the logs and configuration after the demo exits.
     #[arg(long)]
     pub keep: bool,
-    /// Ends by itself after this many seconds. Without it the demo runs until Ctrl-C.
+    /// Exit after this many seconds. By default, the demo runs until Ctrl-C.
     #[arg(long, conflicts_with = "check", value_name = "SECONDS")]
     pub seconds: Option<u32>,
 }
 
-/// `maille dev-janitor`: waits for the end of its standard input, then removes a run. So a run that was killed is removed too.
+/// `maille dev-janitor`: waits for its standard input to close, then cleans up a run, even one that
+/// was killed.
 #[derive(Args, Debug)]
 pub struct DevJanitor {
     /// The run's directory.
@@ -57,7 +63,7 @@ pub struct DevJanitor {
     pub run: PathBuf,
 }
 
-/// `maille dev-app`: the applications of the demo. They know nothing of the mesh.
+/// `maille dev-app`: the demo applications. They are unaware of the mesh.
 #[derive(Args, Debug)]
 pub struct DevApp {
     #[command(subcommand)]
@@ -67,21 +73,22 @@ pub struct DevApp {
 /// The applications.
 #[derive(Debug, Subcommand)]
 pub enum App {
-    /// The web front: a page is one call to each of the services behind it.
+    /// The web frontend. Each page makes one request to each backend service.
     Web(Web),
-    /// The API, and any HTTP server: answers who it is and what it saw. HTTP/1, HTTP/2, WebSocket.
+    /// The API server. Responds with its name and the request it received, over HTTP/1, HTTP/2 or
+    /// WebSocket.
     Api(Api),
     /// The gRPC service.
     Greeter(Server),
-    /// The server-first TCP service: speaks as soon as it is called.
+    /// The server-speaks-first TCP service.
     Banner(Server),
-    /// A client that makes load and counts what comes of it.
+    /// A client that generates load and counts the results.
     Client(Client),
-    /// Copies every packet of a network namespace into a file.
+    /// Capture every packet of a network namespace to a file.
     Capture(Capture),
-    /// Fetches one page, trying until it is there.
+    /// Fetch one page, with retries.
     Fetch(Fetch),
-    /// Becomes another user, then another program.
+    /// Run a command as another user.
     As(As),
 }
 
@@ -94,7 +101,7 @@ pub struct Fetch {
     /// The path.
     #[arg(long)]
     pub path: String,
-    /// How long it is tried until the answer is 200, in seconds.
+    /// How long to retry until the response is 200, in seconds.
     #[arg(long, default_value_t = 0)]
     pub limit: u64,
 }
@@ -113,10 +120,10 @@ pub struct As {
 /// A server.
 #[derive(Args, Clone, Debug)]
 pub struct Server {
-    /// Where it listens; several addresses may be given.
+    /// Listen address. Can be repeated.
     #[arg(long, required = true)]
     pub listen: Vec<SocketAddr>,
-    /// What it calls itself in its answers.
+    /// The name that the server reports in its responses.
     #[arg(long)]
     pub name: String,
 }
@@ -126,10 +133,10 @@ pub struct Server {
 pub struct Api {
     #[command(flatten)]
     pub server: Server,
-    /// Where it listens with TLS of its own, besides.
+    /// An additional listen address that serves the application's own TLS.
     #[arg(long, requires = "certificate")]
     pub secure: Option<SocketAddr>,
-    /// The certificate and key for that (PEM).
+    /// The certificate and key for --secure (PEM).
     #[arg(long)]
     pub certificate: Option<PathBuf>,
 }
@@ -160,7 +167,7 @@ pub enum Protocol {
     GrpcStream,
     Websocket,
     Banner,
-    /// HTTP/1 in TLS of the application's own.
+    /// HTTP/1 over the application's own TLS.
     Tls,
 }
 
@@ -174,16 +181,16 @@ pub enum Family {
 /// A client.
 #[derive(Args, Clone, Debug)]
 pub struct Client {
-    /// What it speaks.
+    /// The protocol to use.
     #[arg(long, value_enum)]
     pub protocol: Protocol,
-    /// host:port that it calls; `{}` in it is the number of the call.
+    /// Target host:port. `{}` is replaced with the request number.
     #[arg(long)]
     pub target: String,
-    /// The certificate that a server's own TLS must have (PEM).
+    /// The certificate that the server's own TLS must present (PEM).
     #[arg(long, required_if_eq("protocol", "tls"))]
     pub trust: Option<PathBuf>,
-    /// Calls only addresses of this family, for a name that has both.
+    /// Connect only to addresses of this family, if the name resolves to both.
     #[arg(long, value_enum)]
     pub family: Option<Family>,
     /// The path of requests.
@@ -192,13 +199,13 @@ pub struct Client {
     /// A header of requests, `name: value`.
     #[arg(long)]
     pub header: Vec<String>,
-    /// What stands in every body.
+    /// The body of every request.
     #[arg(long, default_value = "hello")]
     pub body: String,
-    /// Requests per second over all connections, `0.1` for one in ten seconds; 0: as fast as answers come.
+    /// Requests per second across all connections. `0.1` is one every ten seconds; 0 is unlimited.
     #[arg(long, default_value_t = 0.0)]
     pub rate: f64,
-    /// Ends after this many requests; without it, at the end of standard input.
+    /// Exit after this many requests. By default, exit when standard input closes.
     #[arg(long)]
     pub count: Option<u64>,
     /// Connections, each with one request at a time.
@@ -207,7 +214,7 @@ pub struct Client {
     /// A new connection for every request.
     #[arg(long)]
     pub reconnect: bool,
-    /// Prints a line of counts every second.
+    /// Print a line of counts every second.
     #[arg(long)]
     pub progress: bool,
 }
@@ -215,7 +222,7 @@ pub struct Client {
 /// A packet capture.
 #[derive(Args, Debug)]
 pub struct Capture {
-    /// The file, in pcap form.
+    /// The output file, in pcap format.
     #[arg(long)]
     pub file: PathBuf,
 }

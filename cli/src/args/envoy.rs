@@ -16,22 +16,29 @@ pub struct Envoy {
 /// What to do with an Envoy.
 #[derive(Debug, Subcommand)]
 pub enum EnvoyAction {
-    /// Prints the bootstrap with which an Envoy takes part in the mesh through a running `maille-proxy agent`: YAML, or JSON by `-o json`.
+    /// Print the Envoy bootstrap configuration.
+    ///
+    /// Envoy uses it to join the mesh through a running `maille-proxy agent`. The output is YAML,
+    /// or JSON with `-o json`.
     Bootstrap(Bootstrap),
-    /// Runs an Envoy in the mesh: starts the agent, then Envoy once the agent has a certificate. Ends with Envoy's exit code.
+    /// Run Envoy in the mesh.
+    ///
+    /// Starts the agent, then starts Envoy once the agent has a certificate. Exits with Envoy's
+    /// exit code.
     Run(Run),
 }
 
 /// What the bootstrap is made from.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
-    /// The configuration of the sidecar or the agent (YAML).
+    /// The sidecar or agent configuration file (YAML).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The service account of the workload's identity [default: that of the certificate, which the running agent tells, or of the join token]
+    /// The service account of the workload's identity [default: from the running agent's
+    /// certificate, or from the join token]
     #[arg(long, value_name = "NAME")]
     pub service_account: Option<String>,
-    /// The port of Envoy's administration, on the loopback.
+    /// The port of Envoy's admin interface, on loopback.
     #[arg(long, default_value_t = 4792, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub admin_port: u16,
 }
@@ -41,16 +48,17 @@ pub struct Bootstrap {
 pub struct Run {
     #[command(flatten)]
     pub bootstrap: Bootstrap,
-    /// The program [default: `envoy` on the search path]
+    /// The Envoy binary [default: `envoy` from $PATH]
     #[arg(long, value_name = "PATH")]
     pub envoy: Option<PathBuf>,
-    /// How long connections may live on after something that they depend on has changed or been revoked, and after a signal to end: 10s, 2m.
+    /// How long connections may drain after a configuration change, a revocation or a shutdown
+    /// signal, such as 10s or 2m.
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = seconds)]
     pub drain_time: Duration,
-    /// Envoy's worker threads.
+    /// Number of Envoy worker threads.
     #[arg(long, default_value_t = 1, value_name = "THREADS", value_parser = clap::value_parser!(u32).range(1..))]
     pub concurrency: u32,
-    /// More arguments for Envoy; one that is given here replaces ours.
+    /// Extra arguments for Envoy. They override the arguments that Maille sets.
     #[arg(last = true, value_name = "ARGUMENT")]
     pub arguments: Vec<OsString>,
 }

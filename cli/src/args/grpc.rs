@@ -14,17 +14,21 @@ pub struct Grpc {
 /// What to do for a gRPC program.
 #[derive(Debug, Subcommand)]
 pub enum GrpcAction {
-    /// Prints the bootstrap (JSON) with which a program with gRPC's xDS in it takes part in the mesh through a running `maille-proxy agent`. Put it in a file and name that in `GRPC_XDS_BOOTSTRAP`.
+    /// Print the xDS bootstrap configuration (JSON) of a proxyless gRPC app.
+    ///
+    /// The app uses it to join the mesh through a running `maille-proxy agent`. Save it to a file
+    /// and set `GRPC_XDS_BOOTSTRAP` to the file's path.
     Bootstrap(Bootstrap),
 }
 
 /// What the bootstrap is made from.
 #[derive(Args, Clone, Debug)]
 pub struct Bootstrap {
-    /// The configuration of the agent (YAML); its `agent.kind` is `grpc`.
+    /// The agent configuration file (YAML). Its `agent.kind` must be `grpc`.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// The service account of the workload's identity [default: that of the certificate, which the running agent tells, or of the join token]
+    /// The service account of the workload's identity [default: from the running agent's
+    /// certificate, or from the join token]
     #[arg(long, value_name = "NAME")]
     pub service_account: Option<String>,
 }

@@ -6,60 +6,63 @@ use clap::error::{ContextKind, ContextValue};
 const HABITS: &[(&[&str], &str)] = &[
     (
         &["analyze", "validate"],
-        "`maille apply --dry-run -f FILE` checks files, `maille check` the mesh",
+        "`maille apply --dry-run -f FILE` validates files; `maille check` checks the mesh",
     ),
     (
         &["authz", "intention"],
-        "`maille get authorizationpolicies -A` lists who may call whom",
+        "`maille get authorizationpolicies -A` lists the authorization policies",
     ),
     (
         &["create", "edit"],
-        "`maille apply -f FILE` writes objects, `maille get KIND NAME -o yaml` prints them as such a file",
+        "`maille apply -f FILE` creates or updates objects; `maille get KIND NAME -o yaml` prints an object for editing",
     ),
     (
         &["dashboard", "top", "viz"],
-        "`maille stat` shows success rates, requests a second and latencies; docs/metrics.md has what a dashboard asks",
+        "`maille stat` shows success rates, request rates and latencies; for dashboards, see docs/guides/monitoring.md",
     ),
     (
         &["describe"],
-        "`maille get KIND NAME -o yaml` shows all of an object",
+        "`maille get KIND NAME -o yaml` shows the complete object",
     ),
     (
         &["diagnostics", "endpoints", "proxy-config", "pc"],
-        "`maille proxies --config NAMESPACE/WORKLOAD` shows what a client was sent, endpoints too; `maille proxy --pod POD metrics` asks its sidecar",
+        "`maille proxies --config NAMESPACE/WORKLOAD` shows a proxy's configuration, including endpoints; `maille proxy --pod POD metrics` shows a sidecar's metrics",
     ),
-    (&["edges"], "`maille stat -o wide` shows who calls whom"),
+    (
+        &["edges"],
+        "`maille stat -o wide` shows traffic by client and service",
+    ),
     (
         &["help"],
-        "--help lists the commands, and behind a command it explains that",
+        "use --help to list the commands, or after a command to see its help",
     ),
     (
         &["identity"],
-        "`maille proxies` lists the identity of each workload, `maille ca log` their certificates",
+        "`maille proxies` lists each workload's identity; `maille ca log` lists the issued certificates",
     ),
     (
         &["kube-inject"],
-        "`maille inject FILE` marks workloads for the injector",
+        "`maille inject FILE` annotates workloads for sidecar injection",
     ),
     (
         &["operator"],
-        "`maille members` lists, removes and directs the controllers",
+        "`maille members` lists and removes controllers, and transfers leadership",
     ),
     (
         &["profile"],
-        "`maille routes` lists the routes, `maille get trafficpolicies` retries, timeouts and limits",
+        "`maille routes` lists routes; `maille get trafficpolicies` lists retries, timeouts and limits",
     ),
     (
         &["proxy-status", "ps"],
-        "`maille proxies` lists every sidecar and how far it is",
+        "`maille proxies` lists every proxy and its sync status",
     ),
     (
         &["prune"],
-        "`maille upgrade` names what is left over from the installation before",
+        "`maille upgrade` lists the resources left over from the previous installation",
     ),
     (
         &["tap"],
-        "`maille stat` counts requests, and the access log has each of them: docs/access-log.md",
+        "`maille stat` shows request statistics; for individual requests, see docs/reference/access-log.md",
     ),
 ];
 

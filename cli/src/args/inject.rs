@@ -7,10 +7,12 @@ use clap::Args;
 /// `maille inject`
 #[derive(Args, Debug)]
 pub struct Inject {
-    /// A file, a folder (its *.yaml, *.yml and *.json, sorted by name), or `-` for standard input.
+    /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
+    /// standard input.
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Adds the sidecar itself, as the injector would, for clusters where no webhook can call it. The settings are those of the cluster's controllers.
+    /// Add the sidecar containers directly, for clusters that cannot call the injection webhook.
+    /// Uses the injection settings of the cluster's controllers.
     #[arg(long)]
     pub manual: bool,
 }
@@ -18,7 +20,8 @@ pub struct Inject {
 /// `maille uninject`
 #[derive(Args, Debug)]
 pub struct Uninject {
-    /// A file, a folder (its *.yaml, *.yml and *.json, sorted by name), or `-` for standard input.
+    /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
+    /// standard input.
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
 }

@@ -7,13 +7,14 @@ use clap::Args;
 /// Values of a chart.
 #[derive(Args, Clone, Debug)]
 pub struct Given {
-    /// A value of the chart, such as `log.level=debug`; several with commas, lists in braces. Its `values.yaml` in `charts/` explains all of them.
+    /// Set a chart value, such as `log.level=debug`. Separate several values with commas, and write
+    /// lists in braces. The chart's `values.yaml` in `charts/` documents all values.
     #[arg(long, value_name = "PATH=VALUE")]
     pub set: Vec<String>,
-    /// The same, but the value is a text even where it looks like a number.
+    /// Like --set, but always treat the value as a string.
     #[arg(long, value_name = "PATH=VALUE")]
     pub set_string: Vec<String>,
-    /// A file of values. May be given several times; later ones win, and --set wins over all.
+    /// A values file. Can be repeated. Later files take precedence, and --set overrides all files.
     #[arg(long, value_name = "FILE")]
     pub values: Vec<PathBuf>,
 }
@@ -23,19 +24,19 @@ pub struct Given {
 pub struct Values {
     #[command(flatten)]
     pub given: Given,
-    /// Takes the values for clusters on which others rely: each controller on a node of its own, more resources, a network policy. An upgrade keeps them until
-    /// `--ha=false`.
-    #[arg(long, value_name = "WHETHER", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Use the high-availability values: one node per controller, more resources, and a
+    /// NetworkPolicy. Upgrades keep this setting until you pass `--ha=false`.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub ha: Option<bool>,
 }
 
 /// Which part is printed.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Part {
-    /// Prints only the kinds that Maille adds to the cluster.
+    /// Print only the CRDs.
     #[arg(long, conflicts_with = "no_crds")]
     pub crds: bool,
-    /// Prints everything but those.
+    /// Print everything except the CRDs.
     #[arg(long)]
     pub no_crds: bool,
 }
@@ -47,7 +48,7 @@ pub struct Install {
     pub values: Values,
     #[command(flatten)]
     pub part: Part,
-    /// The namespace of the control plane; it is made. The same as --control-plane-namespace.
+    /// The namespace to create for the control plane. Same as --control-plane-namespace.
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
 }
@@ -57,7 +58,8 @@ pub struct Install {
 pub struct InstallCni {
     #[command(flatten)]
     pub given: Given,
-    /// The namespace of the DaemonSet: its own, for it is made and deleted with it.
+    /// The namespace of the DaemonSet. Use a dedicated namespace: it is created and deleted with
+    /// the plugin.
     #[arg(short, long, value_name = "NAME", default_value = "maille-cni")]
     pub namespace: String,
 }
@@ -69,7 +71,8 @@ pub struct Upgrade {
     pub values: Values,
     #[command(flatten)]
     pub part: Part,
-    /// Prints it although the cluster has a newer version than this program, for a rollback that is meant. With --no-crds the newer kinds stay, and no object loses a field.
+    /// Print the manifests even if the cluster runs a newer version than this CLI, to roll back.
+    /// Add --no-crds to keep the newer CRDs, so that objects do not lose fields.
     #[arg(long)]
     pub force: bool,
 }
@@ -77,13 +80,14 @@ pub struct Upgrade {
 /// `maille uninstall`
 #[derive(Args, Debug)]
 pub struct Uninstall {
-    /// Prints them although pods with sidecars remain.
+    /// Print the resources even if pods still have sidecars.
     #[arg(long)]
     pub force: bool,
-    /// Prints the kinds that Maille has added to the cluster, too. With a kind all of its objects go.
+    /// Include the CRDs. Deleting a CRD deletes all objects of its kind.
     #[arg(long)]
     pub crds: bool,
-    /// Prints the namespace, too. With it goes what a new installation would go on with: the controllers' volumes, and the keys without which no backup can be opened.
+    /// Include the namespace. Deleting it also deletes the state that a reinstall would reuse: the
+    /// controllers' volumes, and the keys that are required to restore any backup.
     #[arg(long)]
     pub purge: bool,
 }

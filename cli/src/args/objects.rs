@@ -9,7 +9,8 @@ use xds_api::generated::maille::v1 as api;
 /// Which namespace is meant.
 #[derive(Args, Clone, Debug)]
 pub struct Scope {
-    /// The namespace. Without it that of the kubeconfig's context, where the controllers are reached through that, and `default` else.
+    /// The namespace [default: that of the kubeconfig context when connecting through Kubernetes,
+    /// otherwise `default`]
     #[arg(
         short,
         long,
@@ -19,7 +20,7 @@ pub struct Scope {
         conflicts_with = "all_namespaces"
     )]
     pub namespace: String,
-    /// Every namespace.
+    /// Include all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
 }
@@ -37,7 +38,7 @@ impl Scope {
     pub fn nothing(&self) -> String {
         let more = match self.all_namespaces {
             true => "",
-            false => "; -A looks in every namespace",
+            false => "; use -A to search all namespaces",
         };
         format!("nothing found in {}{more}", self.place())
     }
@@ -46,12 +47,12 @@ impl Scope {
 /// How fresh an answer must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Freshness {
-    /// Confirmed by the leader's lease.
+    /// A read confirmed by the leader's lease.
     #[default]
     Default,
-    /// Confirmed by a round to a quorum.
+    /// A read confirmed by a round trip to a quorum.
     Consistent,
-    /// Whatever the asked controller has; its age is told.
+    /// A read of the contacted controller's local state. Its age is reported.
     Stale,
 }
 
@@ -69,15 +70,18 @@ impl Freshness {
 /// `maille apply`
 #[derive(Args, Debug)]
 pub struct Apply {
-    /// A file, a folder (its *.yaml, *.yml and *.json, sorted by name), or `-` for standard input. May be given several times.
+    /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
+    /// standard input. Can be repeated.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Checks everything and says what would be done, and writes nothing.
+    /// Validate the objects and show what would change, without writing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Rolls the change out: to these shares of the clients that it concerns, one after the other, each once all of the share before have acknowledged it.
-    /// Where one refuses it, or is behind when the time of --wait (60s) is up, what was begun is taken back. The last share is 100%.
-    #[arg(long, value_name = "SHARES", value_delimiter = ',', value_parser = share, conflicts_with = "dry_run")]
+    /// Roll out the change in stages, to these percentages of the affected proxies, such as
+    /// 10%,50%,100%. The last stage must be 100%. Each stage starts once all proxies of the
+    /// previous stage have acknowledged the change. If a proxy rejects the change, or has not
+    /// acknowledged it within the --wait timeout (default 60s), the change is rolled back.
+    #[arg(long, value_name = "PERCENTAGES", value_delimiter = ',', value_parser = share, conflicts_with = "dry_run")]
     pub staged: Vec<u32>,
     #[command(flatten)]
     pub wait: Wait,
@@ -86,7 +90,8 @@ pub struct Apply {
 /// `maille diff`
 #[derive(Args, Debug)]
 pub struct Diff {
-    /// A file, a folder (its *.yaml, *.yml and *.json, sorted by name), or `-` for standard input. May be given several times.
+    /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
+    /// standard input. Can be repeated.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
 }
@@ -101,17 +106,19 @@ pub struct Rollout {
 /// What is done with the rollout that is under way; without one it is shown.
 #[derive(Subcommand, Debug)]
 pub enum RolloutCommand {
-    /// Brings it to all clients.
+    /// Roll out the staged change to all proxies.
     Finish(Wait),
-    /// Takes it back.
+    /// Roll back the staged change.
     Abort(Wait),
 }
 
 /// Whether a write is done when it is agreed, or when it is live.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Wait {
-    /// Waits until every live proxy has acknowledged the change; fails with the text of a refusal, or with the names of those that are behind
-    /// when the time is up. A change is in force all the same. TIMEOUT is a number with s, m or h.
+    /// Wait until every connected or registered proxy has acknowledged the change. Fails with the
+    /// proxy's error if one rejects the change, or lists the lagging proxies on timeout. A failed
+    /// wait does not undo the change, except with --staged. TIMEOUT is a number followed by s, m or
+    /// h (default 60s).
     #[arg(long, value_name = "TIMEOUT", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = span)]
     pub wait: Option<Duration>,
 }
@@ -123,13 +130,19 @@ fn share(text: &str) -> Result<u32, String> {
         .and_then(|digits| digits.parse().ok());
     match number {
         Some(share) if (1..=100).contains(&share) => Ok(share),
-        _ => Err(format!("`{text}` is no share: write 1% to 100%")),
+        _ => Err(format!(
+            "`{text}` is not a valid percentage: use 1% to 100%"
+        )),
     }
 }
 
 /// Reads `90s`, `2m` or `1h`.
 pub(super) fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("`{text}` is no time: write a number with s, m or h, such as 90s");
+    let wrong = || {
+        format!(
+            "`{text}` is not a valid duration: use a positive number followed by s, m or h, such as 90s"
+        )
+    };
     let digits = text.trim_end_matches(['s', 'm', 'h']);
     let factor = match &text[digits.len()..] {
         "s" => 1,
@@ -148,15 +161,16 @@ pub(super) fn span(text: &str) -> Result<Duration, String> {
 /// `maille get`
 #[derive(Args, Debug)]
 pub struct Get {
-    /// The kind in any usual form (`service`, `services`, `svc`), or `all`. `svc/web` is the same as `svc web`.
+    /// The kind, as a singular, plural or short name (`service`, `services`, `svc`), or `all`.
+    /// `svc/web` is the same as `svc web`.
     #[arg(value_name = "KIND")]
     pub kind: String,
-    /// One object; without it, all.
+    /// The object's name. By default, all objects of the kind are listed.
     #[arg(value_name = "NAME", default_value = "", hide_default_value = true)]
     pub name: String,
     #[command(flatten)]
     pub scope: Scope,
-    /// How fresh the answer must be.
+    /// The consistency level of the read.
     #[arg(long, value_enum, default_value_t)]
     pub consistency: Freshness,
 }
@@ -174,7 +188,7 @@ impl Get {
 /// `maille delete`
 #[derive(Args, Debug)]
 pub struct Delete {
-    /// The kind.
+    /// The object's kind.
     #[arg(
         value_name = "KIND",
         required_unless_present = "files",
@@ -184,7 +198,8 @@ pub struct Delete {
     /// The object's name.
     #[arg(value_name = "NAME")]
     pub name: Option<String>,
-    /// The namespace. Without it that of the kubeconfig's context, where the controllers are reached through that, and `default` else.
+    /// The namespace [default: that of the kubeconfig context when connecting through Kubernetes,
+    /// otherwise `default`]
     #[arg(
         short,
         long,
@@ -193,7 +208,7 @@ pub struct Delete {
         value_name = "NAME"
     )]
     pub namespace: String,
-    /// Deletes the objects that a file, a folder or standard input (`-`) describes.
+    /// Delete the objects defined in a file, a directory or standard input (`-`).
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "kind")]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
@@ -203,7 +218,8 @@ pub struct Delete {
 /// `maille routes`
 #[derive(Args, Debug)]
 pub struct Routes {
-    /// Only the routes of this service; `<namespace>/<service>` for one of another namespace.
+    /// Show only the routes of this service. Use `<namespace>/<service>` for a service in another
+    /// namespace.
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
     #[command(flatten)]

@@ -11,17 +11,20 @@ use super::objects::{Wait, span};
 /// `maille check`
 #[derive(Args, Debug)]
 pub struct Check {
-    /// Checks a Kubernetes cluster that is to get Maille: version, rights, storage, and what would be in the way.
+    /// Run pre-installation checks on a Kubernetes cluster: version, permissions, storage and
+    /// conflicts.
     #[arg(long, conflicts_with_all = ["proxy", "wait"])]
     pub pre: bool,
-    /// Looks at the pods of the Kubernetes cluster, too: sidecars that are missing, not ready or old, and NetworkPolicies between them.
+    /// Also check Kubernetes pods for missing, unready or outdated sidecars, and for
+    /// NetworkPolicies that block mesh traffic.
     #[arg(long)]
     pub proxy: bool,
-    /// Only at those of this namespace.
+    /// Check only the pods in this namespace.
     #[arg(short, long, value_name = "NAME", requires = "proxy")]
     pub namespace: Option<String>,
-    /// How long controllers in a Kubernetes cluster may take until they are ready, from when they were installed, changed or started anew: a number with s, m or h;
-    /// 0 looks once. What is wrong after that is told at once.
+    /// How long controllers on Kubernetes may take to become ready, counted from their last
+    /// installation, change or restart. After that, failures are reported immediately. A number
+    /// followed by s, m or h, or 0 to check once.
     #[arg(long, value_name = "TIMEOUT", default_value = "5m", value_parser = patience)]
     pub wait: Duration,
 }
@@ -46,19 +49,19 @@ pub struct Members {
     pub action: Option<MembersAction>,
 }
 
-/// What to do with members; without a word they are listed.
+/// The subcommands of `maille members`. The default is `list`.
 #[derive(Debug, Subcommand)]
 pub enum MembersAction {
-    /// Lists the controllers: role, addresses, how far each is.
+    /// List the controllers with their role, addresses and replication lag.
     List,
-    /// Removes a controller for good. Refused where the rest would have no quorum.
+    /// Permanently remove a controller. Fails if the remaining controllers would have no quorum.
     Remove {
-        /// Its name or id.
+        /// The controller's name or ID.
         member: String,
     },
-    /// Hands leadership to another voter and waits until it leads.
+    /// Transfer leadership to another voter, and wait until it is the leader.
     Transfer {
-        /// Its name or id; without it, the voter that is furthest along.
+        /// The controller's name or ID [default: the most up-to-date voter]
         #[arg(default_value = "", hide_default_value = true)]
         member: String,
     },
@@ -74,13 +77,13 @@ pub struct Token {
 /// What to do with tokens.
 #[derive(Debug, Subcommand)]
 pub enum TokenAction {
-    /// Makes a token for one join. Its secret is shown this once.
+    /// Create a single-use join token. Its secret is shown only once.
     Create(TokenCreate),
-    /// Lists the tokens, without their secrets.
+    /// List join tokens, without their secrets.
     List,
-    /// Withdraws a token that is not used yet.
+    /// Revoke an unused join token.
     Revoke {
-        /// The token's id, as `list` shows it.
+        /// The token's ID, as shown by `maille token list`.
         id: String,
     },
 }
@@ -88,10 +91,11 @@ pub enum TokenAction {
 /// `maille token create`
 #[derive(Args, Debug)]
 pub struct TokenCreate {
-    /// For a controller that joins the cluster, instead of a workload.
+    /// Create a token for a controller to join the cluster, instead of a workload token.
     #[arg(long, conflicts_with_all = ["namespace", "service_account"])]
     pub controller: bool,
-    /// The workload's namespace. Without it that of the kubeconfig's context, where the controllers are reached through that, and `default` else.
+    /// The workload's namespace [default: that of the kubeconfig context when connecting through
+    /// Kubernetes, otherwise `default`]
     #[arg(
         short,
         long,
@@ -100,7 +104,8 @@ pub struct TokenCreate {
         value_name = "NAME"
     )]
     pub namespace: String,
-    /// The service account: the token grants exactly spiffe://<trust domain>/ns/<namespace>/sa/<service account>.
+    /// The workload's service account. The token grants only the identity
+    /// `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`.
     #[arg(
         short,
         long,
@@ -108,10 +113,12 @@ pub struct TokenCreate {
         required_unless_present = "controller"
     )]
     pub service_account: Option<String>,
-    /// Where the workload's host reaches the controllers, instead of the addresses that they have for each other: those of controllers in Kubernetes are known in the cluster alone. May be given several times.
+    /// The address at which the workload's host can reach the controllers. Replaces the addresses
+    /// that the controllers advertise, which on Kubernetes resolve only inside the cluster. Can be
+    /// repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "controller")]
     pub at: Vec<String>,
-    /// How long it can be used, in seconds; 0 is the controller's default of one hour.
+    /// How long the token is valid, in seconds. 0 uses the controller's default of one hour.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     pub lifetime: u32,
 }
@@ -122,7 +129,7 @@ fn address(text: &str) -> Result<String, String> {
     let is_whole = |read: Authority| !read.host().is_empty() && read.port_u16() > Some(0);
     match read.is_some_and(is_whole) {
         true => Ok(text.to_owned()),
-        false => Err("it is written host:port, a v6 address in brackets".to_owned()),
+        false => Err("expected host:port, with an IPv6 address in brackets".to_owned()),
     }
 }
 
@@ -136,18 +143,21 @@ pub struct Ca {
 /// What to show of the certificate authority.
 #[derive(Debug, Subcommand)]
 pub enum CaAction {
-    /// Shows the roots and the issuing certificates.
+    /// Show the root and issuing certificates.
     Roots {
-        /// Prints the roots as PEM instead.
+        /// Print the root certificates as PEM instead.
         #[arg(long)]
         pem: bool,
     },
-    /// Shows the issuance log: every certificate that was issued, until long after its end (`keepIssuance` in the controllers' configuration).
+    /// Show the issuance log.
+    ///
+    /// The log records every issued certificate. Records are retained long after the certificate
+    /// expires (`keepIssuance` in the controller configuration).
     Log {
-        /// From this record's number on.
+        /// Start at this record number.
         #[arg(long, default_value_t = 0, value_name = "NUMBER")]
         from: u64,
-        /// Only this identity.
+        /// Show only certificates for this identity.
         #[arg(
             long,
             default_value = "",
@@ -155,45 +165,57 @@ pub enum CaAction {
             value_name = "SPIFFE ID"
         )]
         identity: String,
-        /// Only what was issued within this time: 30m, 24h, 720h.
+        /// Show only certificates issued within this period, such as 30m, 24h or 720h.
         #[arg(long, value_name = "TIME", value_parser = span)]
         since: Option<Duration>,
     },
-    /// Recomputes the issuance log's hash chain, as far as it is kept, and compares its head with the agreed one.
+    /// Verify the hash chain of the issuance log.
+    ///
+    /// Recomputes the chain over the retained records and compares its head with the committed
+    /// head.
     Verify,
-    /// Refuses a certificate or an identity everywhere, from now on. Live connections of it end within seconds, it is issued no certificates and gets no
-    /// configuration. `docs/revocation.md` says what that means to each kind of client.
+    /// Revoke a certificate or an identity throughout the mesh.
+    ///
+    /// Its open connections close within seconds, and it no longer receives certificates or
+    /// configuration. See `docs/guides/certificates.md` for the effect on each type of client.
     Revoke(Revoke),
-    /// Lists what is revoked. What is of no use any more is not in it.
+    /// List the revocations that are still in effect.
     Revoked,
-    /// Takes a revocation back.
+    /// Undo a revocation.
     Unrevoke {
-        /// As in `maille ca revoke`.
+        /// The certificate or identity, as for `maille ca revoke`.
         #[arg(value_name = "CERTIFICATE|SPIFFE ID")]
         subject: String,
     },
-    /// Gives the mesh another root, without a restart and without a failed handshake: everybody is told of it, it signs once all trust it, and the old one
-    /// goes after its last certificate. This begins it; the controllers go on by themselves. `docs/rotation.md` says what each step waits for.
+    /// Rotate the root CA, without restarts or failed handshakes.
+    ///
+    /// This command starts the rotation, and the controllers complete it automatically. They
+    /// distribute the new root, start signing with it once all proxies trust it, and remove the old
+    /// root after its last certificate expires. See `docs/guides/certificates.md` for what each
+    /// phase waits for.
     Rotate {
-        /// Takes the new root back instead. That can be done while it signs nothing.
+        /// Abort the rotation and remove the new root. This is possible only until the new root
+        /// starts signing.
         #[arg(long)]
         abort: bool,
     },
-    /// Shows how far the change of the root is, and whom it waits for.
+    /// Show the progress of a root CA rotation, and what it is waiting for.
     Rotation,
 }
 
 /// `maille ca revoke`
 #[derive(Args, Debug)]
 pub struct Revoke {
-    /// A certificate by its SHA-256 or its serial number (`maille ca log -o wide`), or a SPIFFE id with all of its certificates. An administrator is
+    /// A certificate's SHA-256 or serial number (see `maille ca log -o wide`), or a SPIFFE ID to
+    /// revoke all of its certificates. An administrator's ID is
     /// `spiffe://<trust domain>/admin/<name>`.
     #[arg(value_name = "CERTIFICATE|SPIFFE ID")]
     pub subject: String,
-    /// Why, for the record and for whoever is refused.
+    /// The reason. It is recorded, and reported to the revoked client.
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
-    /// How long an identity is refused: 90s, 30m, 12h. Without it, until it is taken back. A certificate is refused until its end.
+    /// How long an identity stays revoked, such as 90s, 30m or 12h. By default, until
+    /// `maille ca unrevoke`. A certificate stays revoked until it expires.
     #[arg(long = "for", value_name = "TIME", value_parser = span)]
     pub lifetime: Option<Duration>,
     #[command(flatten)]
@@ -203,15 +225,17 @@ pub struct Revoke {
 /// `maille proxies`
 #[derive(Args, Debug)]
 pub struct Proxies {
-    /// Shows instead what this client was sent and what it said to it, resource by resource: ACKED, NACKED with the client's words, REQUESTED (no answer yet),
-    /// DOES_NOT_EXIST. Every controller is asked; `-o json` has the resources themselves, as far as the mesh has not moved on since. The controllers serve the
-    /// same as CSDS (`envoy.service.status.v3`) at their admin port and socket.
+    /// Instead, list the xDS resources sent to this proxy, each with its status: ACKED, NACKED
+    /// (with the proxy's error), REQUESTED (no response yet) or DOES_NOT_EXIST. Queries every
+    /// controller. `-o json` includes the resource contents, unless the mesh has changed since they
+    /// were sent. The controllers also serve this data as CSDS (`envoy.service.status.v3`) on their
+    /// admin port and socket.
     #[arg(long, value_name = "NAMESPACE/WORKLOAD")]
     pub config: Option<String>,
-    /// Only those of this namespace.
+    /// List only the proxies in this namespace.
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// Those of every namespace, as without -n.
+    /// List the proxies in all namespaces. This is the default.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     pub all_namespaces: bool,
 }
@@ -219,7 +243,8 @@ pub struct Proxies {
 /// `maille proxy`
 #[derive(Args, Debug)]
 pub struct Proxy {
-    /// The sidecar's admin address. It is on the loopback of the sidecar's host (or network namespace).
+    /// The sidecar's admin address. The sidecar listens on the loopback interface of its host or
+    /// network namespace.
     #[arg(
         long,
         default_value = "127.0.0.1:4790",
@@ -227,10 +252,10 @@ pub struct Proxy {
         value_name = "HOST:PORT"
     )]
     pub address: String,
-    /// Asks the sidecar of this pod instead, through the Kubernetes cluster.
+    /// Query the sidecar of this pod instead, through the Kubernetes API server.
     #[arg(long, global = true, value_name = "POD", conflicts_with = "address")]
     pub pod: Option<String>,
-    /// The pod's namespace. Without it that of the kubeconfig's context.
+    /// The pod's namespace [default: that of the kubeconfig context]
     #[arg(
         short,
         long,
@@ -247,13 +272,13 @@ pub struct Proxy {
 /// What to ask a sidecar.
 #[derive(Debug, Subcommand)]
 pub enum ProxyAction {
-    /// Shows what the control plane has told it.
+    /// Show the configuration that the sidecar received from the control plane.
     Config,
-    /// Shows its identity, what it waits for, its controller, and the mesh index that it has.
+    /// Show the sidecar's identity, what it is waiting for, its controller and its mesh index.
     Status,
-    /// Shows its metrics, in Prometheus' text form.
+    /// Show the sidecar's metrics in the Prometheus text format.
     Metrics,
-    /// Shows its log filter, or sets it until the next restart.
+    /// Show the sidecar's log filter, or set it until the next restart.
     LogLevel {
         /// A level (`info`) or a filter (`info,maille_proxy::xds=debug`).
         filter: Option<String>,
@@ -270,24 +295,26 @@ pub struct Snapshot {
 /// What to do with snapshots.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotAction {
-    /// Saves a consistent snapshot of the mesh to a file. Keys in it are sealed.
+    /// Save a consistent snapshot of the mesh to a file. Private keys in the snapshot are
+    /// encrypted.
     Save {
-        /// The file; must not exist yet.
+        /// The file to create. It must not exist.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Shows what a snapshot file holds, and whether it is whole. Needs no controller.
+    /// Show the contents of a snapshot file and verify its integrity. Works offline.
     Inspect {
-        /// The file.
+        /// The snapshot file.
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Prepares a controller's empty data directory from a snapshot: the first member of a new cluster.
+    /// Restore a snapshot into a controller's empty data directory, as the first member of a new
+    /// cluster.
     Restore {
-        /// The file.
+        /// The snapshot file.
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// The configuration of the controller that will start from it.
+        /// The configuration file of the controller that will start from the snapshot.
         #[arg(short, long, value_name = "FILE")]
         config: PathBuf,
     },
@@ -296,7 +323,7 @@ pub enum SnapshotAction {
 /// `maille completions`
 #[derive(Args, Debug)]
 pub struct Completions {
-    /// The shell.
+    /// The shell to generate the script for.
     #[arg(value_enum)]
     pub shell: clap_complete::Shell,
 }
@@ -304,7 +331,7 @@ pub struct Completions {
 /// `maille version`
 #[derive(Args, Debug)]
 pub struct Version {
-    /// Shows only this program's version and asks no controller.
+    /// Show only the CLI's version, without contacting a controller.
     #[arg(long)]
     pub client: bool,
 }

@@ -8,23 +8,23 @@ use super::objects::Scope;
 const WINDOW: std::ops::RangeInclusive<i64> = 10..=300;
 
 /// `maille stat`
-///
-/// The clients count, and tell their controllers every few seconds: native sidecars, Envoys and gRPC programs. What they told is kept in the controllers' memory
-/// for five minutes. A request that was tried again is counted for each try. What nobody has told is shown as `-`, never as 0; whoever is connected and tells nothing is named.
 #[derive(Args, Debug)]
 pub struct Stat {
-    /// What a line is about: `service` (calls to it, by whomever) or `workload` (calls that it makes), all of them or, with `/NAME`, one.
+    /// Group by `service` (the requests it receives) or by `workload` (the requests it sends).
+    /// Append `/NAME` to show only one.
     #[arg(value_name = "KIND[/NAME]", default_value = "service", value_parser = parse_what)]
     pub what: What,
     #[command(flatten)]
     pub scope: Scope,
-    /// Only calls that this workload makes; `<namespace>/<workload>` for one of another namespace.
+    /// Show only requests from this workload. Use `<namespace>/<workload>` for a workload in
+    /// another namespace.
     #[arg(long, value_name = "WORKLOAD")]
     pub from: Option<String>,
-    /// Only calls to this service; `<namespace>/<service>` for one of another namespace.
+    /// Show only requests to this service. Use `<namespace>/<service>` for a service in another
+    /// namespace.
     #[arg(long, value_name = "SERVICE")]
     pub to: Option<String>,
-    /// How far back to look, in seconds: 10 to 300.
+    /// The time window, in seconds (10 to 300).
     #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(WINDOW))]
     pub time_window: u32,
 }
@@ -47,7 +47,7 @@ pub struct What {
 
 fn parse_what(text: &str) -> Result<What, String> {
     let (kind, name) = match text.split_once('/') {
-        Some((_, "")) => return Err("a name is missing after `/`".to_owned()),
+        Some((_, "")) => return Err("missing name after `/`".to_owned()),
         Some((kind, name)) => (kind, Some(name.to_owned())),
         None => (text, None),
     };
@@ -56,7 +56,7 @@ fn parse_what(text: &str) -> Result<What, String> {
         "workload" | "workloads" => End::Workload,
         _ => {
             return Err(format!(
-                "{kind:?} is no kind that calls are counted by; use `service`, or `workload` (on Kubernetes a pod), and `/NAME` for one"
+                "unknown kind {kind:?}; use `service` or `workload` (a pod on Kubernetes), optionally followed by `/NAME`"
             ));
         }
     };
