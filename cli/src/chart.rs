@@ -124,14 +124,14 @@ impl Chart {
             path: problem.path,
             message: problem.message,
         };
-        let message = format!("the chart {} does not take these values", self.name);
+        let message = format!("invalid values for chart {}", self.name);
         Err(Failure::new(Exit::Refused, message).at(problems.into_iter().map(place).collect()))
     }
 }
 
 /// What no value can cause: a test renders the charts.
 fn broken(mistake: crate::template::Mistake) -> Failure {
-    Failure::failed("render the chart").caused_by(mistake)
+    Failure::failed("cannot render the chart").caused_by(mistake)
 }
 
 #[cfg(test)]

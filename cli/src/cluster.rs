@@ -101,11 +101,11 @@ impl Cluster {
             .collect::<Vec<_>>();
         if endpoints.is_empty() {
             let message = format!(
-                "{} lists no controller",
+                "{} lists no controllers",
                 directory.join("endpoints").display()
             );
             return Err(Failure::new(Exit::NotFound, message)
-                .next("write one host:port a line into it, or pass --endpoint host:port"));
+                .next("add one host:port per line to the file, or pass --endpoint host:port"));
         }
         Ok(Cluster::of_user(endpoints, patience))
     }
@@ -166,7 +166,7 @@ impl Cluster {
         let begin = Instant::now();
         let deadline = begin + self.patience;
         let mut pause = PAUSE_MIN;
-        let mut last = Status::unavailable("no controller was asked");
+        let mut last = Status::unavailable("no controller was contacted");
         loop {
             for endpoint in &self.endpoints {
                 match self.once(endpoint, deadline, &ask).await {
@@ -206,7 +206,7 @@ impl Cluster {
             let own = answer.state.as_ref().map(|state| &state.controller);
             match answer.members.iter().find(|member| member.leader) {
                 Some(leader) if Some(&leader.name) == own => Ok(answer),
-                _ => Err(Status::unavailable("this controller does not lead")),
+                _ => Err(Status::unavailable("this controller is not the leader")),
             }
         });
         if let Ok(answer) = by_leader.await {
@@ -237,7 +237,7 @@ impl Cluster {
         ask: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + self.patience;
-        let mut last = Status::unavailable("no controller was asked");
+        let mut last = Status::unavailable("no controller was contacted");
         for endpoint in &self.endpoints {
             match endpoint.connect(deadline).await {
                 Ok(client) => return within(deadline, endpoint, ask(client)).await,
@@ -299,7 +299,7 @@ async fn within<T>(
     match tokio::time::timeout_at(deadline, work).await {
         Ok(answer) => answer,
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "{endpoint} did not answer in time"
+            "timed out waiting for {endpoint}"
         ))),
     }
 }
@@ -314,7 +314,7 @@ pub fn is_in_kubernetes(reach: &Reach, kubernetes: &ClusterReach) -> bool {
 /// Which mesh is asked, for a user who has one of hosts and a Kubernetes cluster.
 fn choice(directory: &Path, context: &str) -> String {
     format!(
-        "asking the mesh of {}; `--context {context}` asks that of the Kubernetes cluster",
+        "using the mesh configured in {}; pass `--context {context}` to use the mesh in the Kubernetes cluster",
         directory.display()
     )
 }
@@ -328,10 +328,11 @@ fn retriable(status: &Status) -> bool {
 
 fn default_directory() -> Outcome<PathBuf> {
     let Some(home) = std::env::home_dir() else {
-        return Err(
-            Failure::new(Exit::NotFound, "this user has no home directory")
-                .next("pass --admin DIR or --socket PATH"),
-        );
+        return Err(Failure::new(
+            Exit::NotFound,
+            "cannot find the default admin directory: this user has no home directory",
+        )
+        .next("pass --admin DIR or --socket PATH"));
     };
     Ok(home.join(".config/maille"))
 }

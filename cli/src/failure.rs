@@ -27,8 +27,8 @@ pub enum Exit {
 }
 
 /// The text that `maille --help` shows about exit codes.
-pub const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed, or a check did not pass; 2 wrong command line; 3 not found; 4 input refused; \
-                              5 no controller reachable or no quorum; 6 not allowed; 130 interrupted. `maille envoy run` ends with Envoy's own code.";
+pub const EXIT_CODES: &str = "Exit codes: 0 success; 1 the command or a check failed; 2 invalid command line; 3 not found; 4 input rejected; \
+                              5 no controller reachable, or no quorum; 6 permission denied; 130 interrupted. `maille envoy run` exits with Envoy's exit code.";
 
 /// Bytes. A longer line, as of JSON without line breaks, shows nobody where in it something is.
 const QUOTED: usize = 1_000;
@@ -154,22 +154,22 @@ fn meaning(code: Code) -> (Exit, Option<&'static str>) {
         Code::Unavailable | Code::DeadlineExceeded | Code::Aborted => (
             Exit::Unreachable,
             Some(
-                "`maille status` shows which controllers answer and who leads; a quorum of voters must be up",
+                "`maille status` shows which controllers are reachable and which is the leader; a quorum of voters must be running",
             ),
         ),
         Code::PermissionDenied | Code::Unauthenticated => (
             Exit::Denied,
             Some(
-                "--admin chooses another certificate, and --context another user of a Kubernetes cluster",
+                "use --admin to select another certificate, or --context to select another Kubernetes user",
             ),
         ),
         Code::Unimplemented => (
             Exit::Failed,
             Some(
-                "the controllers do not know this call: they are of another version than this program; `maille version` shows both",
+                "the controllers do not support this request, because their version differs from the CLI's; `maille version` shows both",
             ),
         ),
-        _ => (Exit::Failed, Some("the controller's log says more")),
+        _ => (Exit::Failed, Some("see the controller's log for details")),
     }
 }
 

@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// Nobody listens there.
-    #[error("connect to {address}")]
+    #[error("cannot connect to {address}")]
     Connect {
         /// The address.
         address: String,
@@ -28,7 +28,7 @@ pub enum FetchError {
         source: std::io::Error,
     },
     /// The exchange broke off.
-    #[error("ask {address} for {path}: {reason}")]
+    #[error("request to {address} for {path} failed: {reason}")]
     Exchange {
         /// The address.
         address: String,
@@ -117,7 +117,7 @@ async fn exchange_within(
             _ended = connection => asking.await,
         }
     };
-    let late = |_| Err(broken(format!("no answer within {limit:?}")));
+    let late = |_| Err(broken(format!("no response within {limit:?}")));
     timeout(limit, answered).await.unwrap_or_else(late)
 }
 
@@ -131,7 +131,7 @@ mod tests {
         let limit = Duration::from_millis(10);
         let asked = exchange_within(limit, near, "a:1", Method::GET, "/status", String::new());
         let error = asked.await.expect_err("nobody has answered");
-        let expected = "ask a:1 for /status: no answer within 10ms";
+        let expected = "request to a:1 for /status failed: no response within 10ms";
         assert_eq!(error.to_string(), expected);
     }
 }

@@ -64,7 +64,7 @@ fn object(node: &Node, wish: Wish, edits: &mut Edits<'_>, done: &mut Vec<Done>) 
         .text(&["metadata", "name"])
         .or_else(|| node.text(&["metadata", "generateName"]));
     let skipped = match marked(kind) {
-        None => Some("it has no pods"),
+        None => Some("this kind has no pods"),
         Some(path) => match (node.at(path), wish) {
             (None, _) => Some("it has no pod template"),
             (Some(template), Wish::Inject) => inject(template, edits).err(),
@@ -94,14 +94,14 @@ fn marked(kind: &str) -> Option<&'static [&'static str]> {
 
 fn inject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
     if template.text(&["spec", "hostNetwork"]) == Some("true") {
-        return Err("it is in the host's network, where no sidecar can stand between");
+        return Err("it uses hostNetwork, so a sidecar cannot intercept its traffic");
     }
     if template.text(&["metadata", "labels", MARK]) == Some("disabled") {
-        return Err("its label maille.dev/inject says disabled");
+        return Err("its label maille.dev/inject is set to disabled");
     }
     match template.text(&["metadata", "annotations", MARK]) {
-        Some(ENABLED) => return Err("it is marked already"),
-        Some("disabled") => return Err("its annotation maille.dev/inject says disabled"),
+        Some(ENABLED) => return Err("injection is already enabled"),
+        Some("disabled") => return Err("its annotation maille.dev/inject is set to disabled"),
         _ => {}
     }
     // The deepest map that is there gets what is missing below it.
@@ -111,8 +111,8 @@ fn inject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
         let missing = &path[depth..];
         let entry = match &place.shape {
             Shape::Map(entries) => entries.iter().find(|entry| entry.key == *name),
-            Shape::Alias => return Err("its metadata is an alias of something else; write it out"),
-            _ => return Err("its metadata is no map"),
+            Shape::Alias => return Err("its metadata is a YAML alias; expand the alias first"),
+            _ => return Err("its metadata is not a map"),
         };
         let Some(entry) = entry else {
             edits.add(place, missing, ENABLED);
@@ -129,17 +129,17 @@ fn inject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
 
 fn uninject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
     if template.text(&["metadata", "annotations", MARK]) == Some("disabled") {
-        return Err("its annotation maille.dev/inject says disabled already");
+        return Err("its annotation maille.dev/inject is already set to disabled");
     }
     let mut place = template;
     // What has nothing but the mark was made with it, and goes with it; braces in a block were there before.
     let mut going: Option<(&Node, usize)> = None;
     for name in ["metadata", "annotations", MARK] {
         let Shape::Map(entries) = &place.shape else {
-            return Err("it is not marked");
+            return Err("it has no maille.dev/inject annotation");
         };
         let found = entries.iter().position(|entry| entry.key == name);
-        let index = found.ok_or("it is not marked")?;
+        let index = found.ok_or("it has no maille.dev/inject annotation")?;
         let braces = place.flow && going.is_some_and(|(above, _)| !above.flow);
         if entries.len() > 1 || going.is_none() || braces {
             going = Some((place, index));

@@ -51,7 +51,7 @@ impl Kubernetes {
         let mut config = configuration(reach).await?;
         config.connect_timeout = Some(CONNECT_LIMIT);
         let client = kube::Client::try_from(config).map_err(|error| {
-            Failure::new(Exit::Refused, "the kubeconfig cannot be used").caused_by(error)
+            Failure::new(Exit::Refused, "cannot use the kubeconfig").caused_by(error)
         })?;
         Ok(Kubernetes {
             client,
@@ -97,7 +97,7 @@ impl Kubernetes {
         };
         asked
             .await
-            .map_err(|error| failure("read the server's version", error))
+            .map_err(|error| failure("cannot read the Kubernetes version", error))
     }
 
     /// What stands at a path of the API, such as `/api/v1/namespaces/a/pods/b`; nothing where there is nothing.
@@ -108,7 +108,7 @@ impl Kubernetes {
         match self.ask(Method::GET, path, Vec::new()).await {
             Ok(value) => Ok(Some(value)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
-            Err(error) => Err(failure(&format!("read {path}"), error)),
+            Err(error) => Err(failure(&format!("cannot read {path}"), error)),
         }
     }
 
@@ -143,7 +143,7 @@ impl Kubernetes {
     pub async fn post(&self, path: &str, object: &Value) -> Outcome<Value> {
         let body = object.to_string().into_bytes();
         let asked = self.ask(Method::POST, path, body).await;
-        asked.map_err(|error| failure(&format!("ask {path}"), error))
+        asked.map_err(|error| failure(&format!("cannot post to {path}"), error))
     }
 
     /// Why the cluster would refuse an object at a path such as `/api/v1/namespaces`; nothing where it would take it. It is not made.
@@ -158,7 +158,10 @@ impl Kubernetes {
             Err(kube::Error::Api(status)) if is_about_the_object(&status) => {
                 Ok(Some(status.message.clone()))
             }
-            Err(error) => Err(failure(&format!("try out {path}"), error)),
+            Err(error) => Err(failure(
+                &format!("cannot dry-run a request to {path}"),
+                error,
+            )),
         }
     }
 
@@ -206,9 +209,9 @@ async fn configuration(reach: &ClusterReach) -> Outcome<kube::Config> {
     };
     // What these errors say has their causes in it.
     let unusable = |error: KubeconfigError| {
-        let message = format!("there is no way to a Kubernetes cluster: {error}");
+        let message = format!("cannot load the kubeconfig: {error}");
         Failure::new(Exit::NotFound, message)
-            .next("name a kubeconfig by --kubeconfig or KUBECONFIG, and one of its contexts by --context; `kubectl config get-contexts` lists them")
+            .next("select a kubeconfig with --kubeconfig or KUBECONFIG, and a context with --context; `kubectl config get-contexts` lists the contexts")
     };
     let file = match &reach.kubeconfig {
         Some(path) => Kubeconfig::read_from(path),
@@ -226,16 +229,16 @@ fn failure(doing: &str, error: kube::Error) -> Failure {
             let (exit, next) = match status.code {
                 401 => (
                     Exit::Denied,
-                    Some("log in to the cluster again, or choose another --context"),
+                    Some("log in to the cluster again, or select another --context"),
                 ),
                 403 => (
                     Exit::Denied,
-                    Some("ask whoever administers the cluster for this right"),
+                    Some("ask a cluster administrator for this permission"),
                 ),
                 404 => (Exit::NotFound, None),
                 429 | 500.. => (
                     Exit::Unreachable,
-                    Some("the API server has too much to do, or is not well: try again"),
+                    Some("the API server is overloaded or unhealthy; try again"),
                 ),
                 _ => (Exit::Refused, None),
             };
@@ -251,9 +254,9 @@ fn failure(doing: &str, error: kube::Error) -> Failure {
             while let Some(deeper) = cause.source() {
                 cause = deeper;
             }
-            let message = format!("{doing}: the API server does not answer: {cause}");
+            let message = format!("{doing}: the API server is unreachable: {cause}");
             Failure::new(Exit::Unreachable, message)
-                .next("`kubectl cluster-info` asks the same server; --context chooses another")
+                .next("test the connection with `kubectl cluster-info`, or select another cluster with --context")
         }
     }
 }

@@ -44,6 +44,6 @@ fn run(by_kubectl: bool) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed("start the runtime").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot start the runtime").caused_by(error))?;
     runtime.block_on(commands::run(arguments))
 }

@@ -16,10 +16,10 @@ pub const QUIET: Duration = Duration::from_secs(1);
 /// The forms of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Columns for people.
+    /// A human-readable table.
     #[default]
     Table,
-    /// The same with every column.
+    /// A table with additional columns.
     Wide,
     /// One JSON value.
     Json,
@@ -149,12 +149,13 @@ impl Printer {
 
     fn value<T: Serialize>(self, value: &T) -> Outcome {
         let text = if self.format == Format::Yaml {
-            serde_saphyr::to_string(value)
-                .map_err(|error| Failure::failed("write the result as YAML").caused_by(error))?
+            serde_saphyr::to_string(value).map_err(|error| {
+                Failure::failed("cannot write the result as YAML").caused_by(error)
+            })?
         } else {
-            serde_json::to_string_pretty(value)
-                .map_err(|error| Failure::failed("write the result as JSON").caused_by(error))?
-                + "\n"
+            serde_json::to_string_pretty(value).map_err(|error| {
+                Failure::failed("cannot write the result as JSON").caused_by(error)
+            })? + "\n"
         };
         data(&text)
     }
@@ -164,7 +165,7 @@ impl Printer {
 pub fn data(text: &str) -> Outcome {
     match stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed("write to standard output").caused_by(error))
+            Err(Failure::failed("cannot write to standard output").caused_by(error))
         }
         _ => Ok(()),
     }
@@ -224,6 +225,13 @@ pub fn or_dash(text: &str) -> String {
     }
 }
 
+/// A number with its noun: `1 proxy`, `2 proxies`.
+pub fn counted(number: impl std::fmt::Display, one: &str, many: &str) -> String {
+    let number = number.to_string();
+    let noun = if number == "1" { one } else { many };
+    format!("{number} {noun}")
+}
+
 /// `yes` or `no`.
 pub fn yes_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
@@ -270,6 +278,12 @@ mod tests {
         let line = r"shop/web\u{1b}]0;fine\u{7}  né\r\u{9b}2J";
         assert_eq!(rows.render(false).lines().nth(1), Some(line));
         assert_eq!(visible("a\tb\n"), "a\tb\n");
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        let texts = [0, 1, 11].map(|number| counted(number, "proxy", "proxies"));
+        assert_eq!(texts, ["0 proxies", "1 proxy", "11 proxies"]);
     }
 
     #[test]

@@ -10,8 +10,7 @@ use xds_api::generated::DESCRIPTORS;
 pub fn value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
     let name = type_url.rsplit_once('/').map_or(type_url, |(_, name)| name);
     let message = pool()?.get_message_by_name(name);
-    let descriptor =
-        message.ok_or_else(|| format!("messages of type {name} are not known here"))?;
+    let descriptor = message.ok_or_else(|| format!("unknown message type {name}"))?;
     let read = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
     serde_json::to_value(read).map_err(|error| error.to_string())
 }
@@ -26,7 +25,8 @@ pub fn yaml(type_url: &str, bytes: &[u8]) -> String {
 fn pool() -> Result<&'static DescriptorPool, String> {
     static POOL: OnceLock<Result<DescriptorPool, String>> = OnceLock::new();
     let pool = POOL.get_or_init(|| {
-        DescriptorPool::decode(DESCRIPTORS).map_err(|error| format!("the descriptors: {error}"))
+        DescriptorPool::decode(DESCRIPTORS)
+            .map_err(|error| format!("cannot load the protobuf descriptors: {error}"))
     });
     pool.as_ref().map_err(Clone::clone)
 }
@@ -55,6 +55,6 @@ mod tests {
         };
         let text = yaml(&TypedExtensionConfig::type_url(), &outer.encode_to_vec());
         insta::assert_snapshot!(text);
-        assert!(yaml("a/b.C", &[1, 2]).starts_with("# 2 bytes: messages of type b.C"));
+        assert!(yaml("a/b.C", &[1, 2]).starts_with("# 2 bytes: unknown message type b.C"));
     }
 }

@@ -10,12 +10,15 @@ use crate::failure::{Exit, Failure, Outcome};
 /// It is not there: the installation is incomplete.
 pub fn binary(name: &str) -> Outcome<PathBuf> {
     let own = std::env::current_exe()
-        .map_err(|error| Failure::failed("find the path of this binary").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
     let path = own.with_file_name(name);
     if path.is_file() {
         return Ok(path);
     }
-    let message = format!("{name} is not beside {}", own.display());
-    let next = "install all four binaries (maille, maille-controller, maille-proxy, maille-init) in one folder; the Debian packages `maille-controller` and `maille-proxy` bring theirs, and `make dev` builds them";
+    let message = format!(
+        "cannot find {name} in the same directory as {}",
+        own.display()
+    );
+    let next = "install all four binaries (maille, maille-controller, maille-proxy, maille-init) in one directory; the Debian packages `maille-controller` and `maille-proxy` provide theirs, and `make dev` builds them";
     Err(Failure::new(Exit::NotFound, message).next(next))
 }

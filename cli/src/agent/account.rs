@@ -33,10 +33,10 @@ pub async fn known(settings: &Settings) -> Outcome<String> {
     let account = token.and_then(|token| account(&token.spiffe_id));
     account.ok_or_else(|| {
         let message = format!(
-            "the service account is not known: no agent answers at {}, and there is no join token in a file",
+            "cannot determine the service account: no agent responds at {}, and no join token file is usable",
             settings.listen.admin
         );
-        Failure::new(Exit::NotFound, message).next("name it with --service-account, or start the agent")
+        Failure::new(Exit::NotFound, message).next("pass --service-account, or start the agent")
     })
 }
 

@@ -88,14 +88,14 @@ impl Settings {
     /// # Errors
     /// It cannot be used, or is for another kind.
     pub async fn load(config: &Path, kind: Kind) -> Outcome<Settings> {
-        let doing = || format!("read {}", config.display());
+        let doing = || format!("cannot load {}", config.display());
         let checked = Command::new(sibling::binary("maille-proxy")?)
             .args(["check-config", "--config"])
             .arg(config)
             .stdin(Stdio::null())
             .output()
             .await
-            .map_err(|error| Failure::failed("start maille-proxy").caused_by(error))?;
+            .map_err(|error| Failure::failed("cannot start maille-proxy").caused_by(error))?;
         if !checked.status.success() {
             let said = String::from_utf8_lossy(&checked.stderr);
             let message = format!("{}: {}", doing(), said.trim());
@@ -109,8 +109,9 @@ impl Settings {
         let shape: Shape = resolved(text)?;
         if shape.workloads.is_some() {
             let config = config.display();
-            let message = format!("{config}: workloads: only a sidecar stands beside several");
-            let next = "give each Envoy and each gRPC program a file of its own, with workload";
+            let message =
+                format!("{config}: workloads: only a sidecar can serve several workloads");
+            let next = "give each Envoy and each proxyless gRPC app its own configuration file, with `workload`";
             return Err(Failure::new(Exit::Refused, message).next(next));
         }
         let mut settings: Settings = resolved(text)?;
@@ -147,15 +148,15 @@ impl Settings {
 
 fn resolved<T: serde::de::DeserializeOwned>(text: &str) -> Outcome<T> {
     serde_saphyr::from_str(text).map_err(|error| {
-        Failure::failed("read what maille-proxy check-config prints")
+        Failure::failed("cannot parse the output of `maille-proxy check-config`")
             .caused_by(error)
-            .next("is maille-proxy of the same version as this program?")
+            .next("check that maille-proxy has the same version as maille")
     })
 }
 
 fn absolute(what: &str, path: &Path) -> Outcome<PathBuf> {
     std::path::absolute(path).map_err(|error| {
-        Failure::failed(format!("find the directory that {what} is in")).caused_by(error)
+        Failure::failed(format!("cannot resolve {what} to an absolute path")).caused_by(error)
     })
 }
 
@@ -208,7 +209,7 @@ agent: {socket: /data/agent.sock, kind: envoy, files: null}
         let several = "controllers: [c1:4700]\nworkloads: [{namespace: shop, name: a}]\n";
         let refused = Settings::read(several, Path::new("host.yaml"), Kind::Envoy).unwrap_err();
         let said = refused.to_string();
-        let what = "host.yaml: workloads: only a sidecar stands beside several";
+        let what = "host.yaml: workloads: only a sidecar can serve several workloads";
         assert!(said.starts_with(what), "{said}");
         assert_eq!(refused.exit(), Exit::Refused);
     }

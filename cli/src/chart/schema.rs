@@ -71,7 +71,7 @@ fn fields(
             Some(Value::Bool(false)) => {
                 let names: Vec<&str> = known.keys().map(String::as_str).collect();
                 let names = names.join(", ");
-                let message = format!("there is no such value; there are {names}{}", why(rules));
+                let message = format!("unknown value; valid keys are {names}{}", why(rules));
                 problems.push(Problem { path, message });
             }
             Some(rule) => walk(rule, value, &path, problems),
@@ -104,28 +104,31 @@ fn broken(rule: &str, asked: &Value, value: &Value) -> Option<String> {
     fails.then(|| match rule {
         "type" => {
             let types: Vec<&str> = types(asked).collect();
-            format!("{value} is no {}", types.join(" or "))
+            format!("{value} is not of type {}", types.join(" or "))
         }
         "enum" => {
             let all = asked.as_array().into_iter().flatten();
             let all: Vec<String> = all.map(Value::to_string).collect();
-            format!("{value} is none of {}", all.join(", "))
+            format!("{value} is not one of {}", all.join(", "))
         }
-        "const" => format!("{value} is not {asked}"),
+        "const" => format!("{value} must be {asked}"),
         "pattern" => format!(
-            "{value} is not written as it should be: {}",
+            "{value} does not match the pattern {}",
             asked.as_str().unwrap_or_default()
         ),
-        "minLength" => "it is empty, or too short".to_owned(),
-        "minimum" => format!("{value} is less than {asked}"),
-        "maximum" => format!("{value} is more than {asked}"),
+        "minLength" => "the value is empty or too short".to_owned(),
+        "minimum" => format!("{value} is less than the minimum of {asked}"),
+        "maximum" => format!("{value} is greater than the maximum of {asked}"),
         "required" => {
             let missing = names(asked).filter(|name| value.get(name).is_none());
-            format!("{} is missing", missing.collect::<Vec<_>>().join(", "))
+            format!(
+                "missing required value: {}",
+                missing.collect::<Vec<_>>().join(", ")
+            )
         }
         _ => {
             let together: Vec<&str> = names(&asked["required"]).collect();
-            format!("these do not go together: {}", together.join(", "))
+            format!("these values cannot be combined: {}", together.join(", "))
         }
     })
 }

@@ -171,9 +171,9 @@ fn what_the_chart_writes_into_the_configuration_is_refused_from_others() {
     for key in written.as_object().unwrap().keys() {
         let refused = render(&json!({"configuration": {key: {}}}));
         let refused = refused.unwrap_err().to_string();
-        let expected = format!("configuration.{key}: there is no such value; there are accept");
+        let expected = format!("configuration.{key}: unknown value; valid keys are accept");
         assert!(refused.contains(&expected), "{refused}");
-        assert!(refused.contains("values of their own"), "{refused}");
+        assert!(refused.contains("use the top-level values"), "{refused}");
     }
     render(&json!({"configuration": {"leafLifetime": "12h"}})).unwrap();
 }
@@ -281,34 +281,34 @@ fn a_wrong_value_is_refused_with_its_path_and_what_is_allowed() {
         let (_, place) = failure.split_once('\n').unwrap();
         assert!(place.starts_with(&format!("values: {expected}")), "{place}");
     };
-    check(json!({"replicas": 2}), "replicas: 2 is none of 1, 3, 5");
+    check(json!({"replicas": 2}), "replicas: 2 is not one of 1, 3, 5");
     check(
         json!({"image": {"tga": "x"}}),
-        "image.tga: there is no such value; there are pullPolicy, pullSecrets, registry, tag",
+        "image.tga: unknown value; valid keys are pullPolicy, pullSecrets, registry, tag",
     );
     check(
         json!({"storage": {"memory": "yes"}}),
-        "storage.memory: \"yes\" is no boolean",
+        "storage.memory: \"yes\" is not of type boolean",
     );
     check(
         json!({"storage": {"size": "many"}}),
-        "storage.size: \"many\" is not written as it should be",
+        "storage.size: \"many\" does not match the pattern",
     );
     check(
         json!({"storage": {"memory": true, "existingClaim": "x"}}),
-        "storage: these do not go together: memory, existingClaim",
+        "storage: these values cannot be combined: memory, existingClaim",
     );
     check(
         json!({"hosts": {"service": "NodePort", "sourceRanges": ["10.0.0.0/8"]}}),
-        "hosts: these do not go together: service, sourceRanges (only a LoadBalancer",
+        "hosts: these values cannot be combined: service, sourceRanges (`sourceRanges` requires",
     );
     check(
         json!({"nodeSelector": {"a": 1}}),
-        "nodeSelector.a: 1 is no string",
+        "nodeSelector.a: 1 is not of type string",
     );
     check(
         json!({"image": {"pullSecrets": ["a", 1]}}),
-        "image.pullSecrets[1]: 1 is no string",
+        "image.pullSecrets[1]: 1 is not of type string",
     );
 }
 

@@ -31,11 +31,11 @@ impl Settings {
         for file in &self.files {
             let name = file.display().to_string();
             let text = std::fs::read_to_string(file).map_err(|error| {
-                Failure::new(Exit::NotFound, format!("read {name}")).caused_by(error)
+                Failure::new(Exit::NotFound, format!("cannot read {name}")).caused_by(error)
             })?;
             let read = read(&text, &name)?;
             if !(read.is_object() || read.is_null()) {
-                let message = format!("{name} holds no values: it is no map");
+                let message = format!("{name} is not a values file: expected a YAML map");
                 return Err(Failure::new(Exit::Refused, message));
             }
             values = overlay(values, read);
@@ -43,8 +43,9 @@ impl Settings {
         let texts = self.set_text.iter().map(|given| (given, true));
         for (given, text) in self.set.iter().map(|given| (given, false)).chain(texts) {
             set(&mut values, given, text).map_err(|message| {
-                Failure::new(Exit::Usage, format!("--set {given}: {message}"))
-                    .next("it is written `path.to.value=something`, with `\\,` and `\\.` for those signs themselves")
+                Failure::new(Exit::Usage, format!("--set {given}: {message}")).next(
+                    "use `path.to.value=something`; write a literal comma or dot as `\\,` or `\\.`",
+                )
             })?;
         }
         Ok(values)
@@ -97,13 +98,14 @@ pub(super) fn read_rendered(text: &str, name: &str) -> Outcome<Value> {
 fn read_as(text: &str, name: &str, options: Options) -> Outcome<Value> {
     let read = serde_saphyr::from_str_with_options::<Option<Value>>(text, options);
     let read = read.map_err(|error| {
-        Failure::new(Exit::Refused, format!("{name} is no YAML")).caused_by(error)
+        Failure::new(Exit::Refused, format!("{name} is not valid YAML")).caused_by(error)
     });
     read.map(Option::unwrap_or_default)
 }
 
 pub(super) fn write(value: &Value) -> Outcome<String> {
-    serde_saphyr::to_string(value).map_err(|error| Failure::failed("write YAML").caused_by(error))
+    serde_saphyr::to_string(value)
+        .map_err(|error| Failure::failed("cannot write YAML").caused_by(error))
 }
 
 /// A step on the way to a value.
@@ -170,14 +172,14 @@ fn steps(path: &str) -> Result<Vec<Step>, String> {
     for part in split(path, '.') {
         let (name, indices) = part.split_once('[').unwrap_or((&part, ""));
         if name.is_empty() {
-            return Err("a name is empty".to_owned());
+            return Err("the path contains an empty key".to_owned());
         }
         steps.push(Step::Key(unescaped(name)));
         for index in indices.split('[').filter(|index| !index.is_empty()) {
             let number = index.strip_suffix(']').and_then(|index| index.parse().ok());
             match number {
                 Some(number) if number < INDEX_LIMIT => steps.push(Step::Index(number)),
-                _ => return Err(format!("`[{index}` is no index")),
+                _ => return Err(format!("`[{index}` is not a valid list index")),
             }
         }
     }
@@ -271,9 +273,12 @@ mod tests {
             assert_eq!(message, expected);
         };
         check("a.b", "`a.b` has no `=`");
-        check("a..b=1", "a name is empty");
-        check("a[x]=1", "`[x]` is no index");
-        check("a[4000000000]=1", "`[4000000000]` is no index");
+        check("a..b=1", "the path contains an empty key");
+        check("a[x]=1", "`[x]` is not a valid list index");
+        check(
+            "a[4000000000]=1",
+            "`[4000000000]` is not a valid list index",
+        );
     }
 
     #[test]

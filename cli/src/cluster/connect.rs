@@ -43,7 +43,7 @@ fn unconnected(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
-    let message = format!("{endpoint} is not reachable: {cause}");
+    let message = format!("cannot reach {endpoint}: {cause}");
     let kind = cause
         .downcast_ref::<std::io::Error>()
         .map(std::io::Error::kind);

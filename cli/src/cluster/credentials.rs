@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::failure::{Exit, Failure, Outcome};
 
 /// How an administrator of controllers on hosts gets another certificate.
-pub const RENEWAL: &str = "on a host that has the secrets, `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` makes another";
+pub const RENEWAL: &str = "to issue a new one, run `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` on a host that has the secrets";
 /// Whoever has the secrets may be away for some weeks.
 const SOON: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -97,12 +97,12 @@ impl Credentials {
     /// The certificate has ended: no controller would let the user in.
     pub(super) fn warning(&self, now: Timestamp) -> Outcome<Option<String>> {
         if self.end <= now {
-            let message = format!("your administrator's certificate ended on {}", self.end);
+            let message = format!("your admin certificate expired on {}", self.end);
             return Err(Failure::new(Exit::Denied, message).next(RENEWAL));
         }
         let warning = || {
             let end = self.end;
-            format!("warning: your administrator's certificate ends on {end}; {RENEWAL}")
+            format!("warning: your admin certificate expires on {end}; {RENEWAL}")
         };
         Ok(self.ends_soon(now).then(warning))
     }
@@ -138,20 +138,20 @@ fn unreadable(file: &Path, error: io::Error) -> Failure {
     let (exit, next) = match error.kind() {
         io::ErrorKind::PermissionDenied => (
             Exit::Denied,
-            "the key is for its owner alone: if root has copied the admin directory here, give it to the user who runs this, by `chown -R`",
+            "only the file's owner can read the key; if root copied the admin directory here, use `chown -R` to give it to your user",
         ),
         _ => (
             Exit::NotFound,
-            "`maille-controller init` writes the admin directory: copy it here and pass --admin DIR, or pass --socket PATH on a controller's host; controllers in a Kubernetes cluster are reached by --context or --kubeconfig",
+            "copy the admin directory that `maille-controller init` wrote and pass --admin DIR, or pass --socket PATH on a controller's host; for controllers on Kubernetes, pass --context or --kubeconfig",
         ),
     };
-    Failure::new(exit, format!("read {}", file.display()))
+    Failure::new(exit, format!("cannot read {}", file.display()))
         .caused_by(error)
         .next(next)
 }
 
 fn damaged(what: &str) -> Failure {
-    Failure::new(Exit::Refused, format!("{what} is damaged or not PEM"))
+    Failure::new(Exit::Refused, format!("{what} is corrupt or not valid PEM"))
         .next("copy it again from where `maille-controller init` wrote it")
 }
 
@@ -188,7 +188,7 @@ mod tests {
         let on = |day: &str| credentials.warning(format!("{day}T12:00:00Z").parse().unwrap());
         assert_eq!(on("2030-05-30").unwrap(), None);
         let warning = on("2030-06-01").unwrap().unwrap();
-        assert!(warning.contains("ends on 2030-06-30"), "{warning}");
+        assert!(warning.contains("expires on 2030-06-30"), "{warning}");
         let ended = on("2030-06-30").unwrap_err();
         assert_eq!(ended.exit(), Exit::Denied);
         assert!(ended.to_string().ends_with(RENEWAL), "{ended}");

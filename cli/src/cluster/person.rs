@@ -30,7 +30,8 @@ const END: &str = "-----END CERTIFICATE-----\n";
 /// # Errors
 /// The cluster does not let the user ask, or no controller answers.
 pub(super) async fn certified(kubernetes: &Kubernetes) -> Outcome<Credentials> {
-    let failed = |error: rcgen::Error| Failure::failed("make a key").caused_by(error);
+    let failed =
+        |error: rcgen::Error| Failure::failed("cannot generate a private key").caused_by(error);
     let key = KeyPair::generate().map_err(failed)?;
     let request = CertificateParams::default().serialize_request(&key);
     let request = request.and_then(|made| made.pem()).map_err(failed)?;
@@ -51,10 +52,9 @@ pub(super) async fn certified(kubernetes: &Kubernetes) -> Outcome<Credentials> {
             return credentials(&name, &chain, &key);
         }
         if Instant::now() >= deadline {
-            let message =
-                "no controller says who you are: none leads, or they are of an earlier version";
+            let message = "no controller signed your certificate request: there is no leader, or the controllers run an older version";
             return Err(Failure::new(Exit::Unreachable, message).next(
-                "`kubectl get csr` shows the request; docs/access.md has the way without it",
+                "`kubectl get csr` shows the request; see docs/guides/admin-access.md for another way to authenticate",
             ));
         }
         tokio::time::sleep(PAUSE).await;
@@ -71,7 +71,7 @@ fn answer(status: &Value) -> Outcome<Option<String>> {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     if let Some(denied) = conditions.find(|one| one["type"] == "Denied") {
         let why = denied["message"].as_str().unwrap_or_default();
-        let message = format!("the controllers do not say who you are: {why}");
+        let message = format!("the controllers denied your certificate request: {why}");
         return Err(Failure::new(Exit::Denied, message));
     }
     let decode = |encoded: &str| {

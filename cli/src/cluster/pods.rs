@@ -30,9 +30,9 @@ pub(super) async fn endpoints(reach: &ClusterReach, named: &[String]) -> Outcome
         .await?;
     let names = by_readiness(&pods);
     if names.is_empty() {
-        let message = format!("the namespace {namespace} has no controller");
+        let message = format!("no controller is running in namespace {namespace}");
         return Err(Failure::new(Exit::NotFound, message)
-            .next("`maille install | kubectl apply -f -` brings Maille to a cluster; --control-plane-namespace names another place, --context another cluster"));
+            .next("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace or another cluster with --context"));
     }
     let names = chosen(names, named)?;
     let credentials = credentials(&kubernetes, &format!("{core}/secrets/{SECRET}")).await?;
@@ -53,12 +53,12 @@ async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentia
     let why = failure.to_string();
     let why = why.lines().next().unwrap_or_default();
     say(&format!(
-        "warning: {why}; going on as the administrator of the Secret {SECRET}"
+        "warning: {why}; falling back to the admin certificate in Secret {SECRET}"
     ));
     Credentials::read(&format!("the Secret {SECRET}"), |file| {
         let encoded = secret["data"][file].as_str().unwrap_or_default();
         STANDARD.decode(encoded).map_err(|error| {
-            Failure::new(Exit::Refused, format!("the Secret {SECRET} is damaged")).caused_by(error)
+            Failure::new(Exit::Refused, format!("Secret {SECRET} is corrupt")).caused_by(error)
         })
     })
 }
@@ -70,9 +70,9 @@ fn chosen(running: Vec<String>, named: &[String]) -> Outcome<Vec<String>> {
     match named.iter().find(|name| !running.contains(name)) {
         None => Ok(named.to_vec()),
         Some(name) => {
-            let message = format!("no controller runs in a pod {name}");
+            let message = format!("no controller is running in a pod named {name}");
             let next = format!(
-                "--endpoint names one of {}; with --admin it is a host:port",
+                "--endpoint must be one of {}; to pass a host:port, also pass --admin",
                 running.join(", ")
             );
             Err(Failure::new(Exit::NotFound, message).next(next))

@@ -23,8 +23,8 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
     let answer = cluster
         .call(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("apply", &status, &request.documents))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status("cannot apply", &status, &request.documents))?;
     outcome::print(
         printer,
         answer.index,

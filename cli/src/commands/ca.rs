@@ -13,7 +13,7 @@ use xds_api::pem;
 use crate::args::operate::{Ca, CaAction};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, Rows, data, or_dash, time};
+use crate::printer::{Printer, Rows, counted, data, or_dash, time};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -95,7 +95,9 @@ pub(super) async fn run(args: &Ca, cluster: &Cluster, printer: Printer) -> Outco
 
 async fn authority(cluster: &Cluster) -> Outcome<api::AuthorityResponse> {
     let answer = cluster.authority().await;
-    answer.map_err(|status| Failure::from_status("show the authority", &status, &[]))
+    answer.map_err(|status| {
+        Failure::from_status("cannot read the certificate authority", &status, &[])
+    })
 }
 
 async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -119,8 +121,8 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
         );
     }
     printer.result(&authority, || {
-        let mut rows = Rows::new(["use", "subject", "controller", "until", "sha-256"])
-            .wide(["serial", "from"]);
+        let mut rows = Rows::new(["type", "subject", "controller", "expires", "sha-256"])
+            .wide(["serial", "valid from"]);
         let all = authority
             .roots
             .iter()
@@ -180,8 +182,15 @@ async fn log(request: &api::IssuanceLogRequest, cluster: &Cluster, printer: Prin
     });
     let records = answer.await.map_err(|status| unread(&status))?;
     printer.result(&records, || {
-        let mut rows = Rows::new(["number", "identity", "workload", "from", "until", "reason"])
-            .wide(["serial", "controller", "leaf sha-256", "hash"]);
+        let mut rows = Rows::new([
+            "number",
+            "identity",
+            "workload",
+            "valid from",
+            "expires",
+            "reason",
+        ])
+        .wide(["serial", "controller", "leaf sha-256", "hash"]);
         for record in &records {
             rows.push([
                 &record.number.to_string(),
@@ -247,15 +256,15 @@ async fn verify(cluster: &Cluster, printer: Printer) -> Outcome {
     };
     printer.text(&verified, || {
         format!(
-            "the issuance log is whole: {} records, head {}\n",
-            verified.records,
+            "the issuance log is intact: {}, head {}\n",
+            counted(verified.records, "record", "records"),
             or_dash(&verified.head)
         )
     })
 }
 
 fn unread(status: &tonic::Status) -> Failure {
-    Failure::from_status("read the issuance log", status, &[])
+    Failure::from_status("cannot read the issuance log", status, &[])
 }
 
 /// The controllers' feature level; 0 where none says it.
@@ -270,11 +279,11 @@ async fn level(cluster: &Cluster) -> u32 {
 fn broken(error: &ChainError, level: u32) -> Failure {
     // A hash is over all that a record says, what only later versions read included.
     if matches!(error, ChainError::Changed { .. }) && level > LEVEL {
-        return Failure::failed("this version of maille cannot verify the issuance log: the controllers are newer, and their records may say more than it reads")
-            .next("use a `maille` of their version; `maille version` shows it");
+        return Failure::failed("this version of maille cannot verify the issuance log: the controllers are newer, and their records may contain fields that it cannot read")
+            .next("use the `maille` version that matches the controllers; `maille version` shows it");
     }
     Failure::failed(format!("the issuance log is broken: {error}"))
-        .next("compare with another controller (`--endpoint`, in Kubernetes with a pod's name) and with a saved snapshot; treat certificates issued since as suspect")
+        .next("compare it with another controller's log (--endpoint, which takes a pod name on Kubernetes) and with a saved snapshot; treat certificates issued after that record as suspect")
 }
 
 #[cfg(test)]

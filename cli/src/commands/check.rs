@@ -23,7 +23,7 @@ use crate::args::operate::Check;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
-use crate::printer::{Printer, Rows, aloud, say};
+use crate::printer::{Printer, Rows, aloud, counted, say};
 
 use super::status;
 use control_plane::Installed;
@@ -60,9 +60,9 @@ pub(super) async fn run(
 ) -> Outcome {
     let Some(reach) = kubernetes else {
         if args.proxy {
-            let message = "--proxy is about the pods of a Kubernetes cluster, and --admin and --socket lead elsewhere";
+            let message = "--proxy checks pods in a Kubernetes cluster and cannot be combined with --admin or --socket";
             return Err(Failure::new(Exit::Usage, message)
-                .next("leave those out; --context chooses the cluster"));
+                .next("remove those flags; use --context to select the cluster"));
         }
         return report(mesh::findings(&open().await?).await, printer);
     };
@@ -114,7 +114,7 @@ async fn started(kubernetes: &Kubernetes, namespace: &str, patience: Duration) -
         let looked = control_plane::findings(kubernetes, namespace).await;
         let Some(looked) = looked.transpose() else {
             let detail = format!(
-                "the namespace {namespace} has no StatefulSet maille-controller; `maille install | kubectl apply -f -` makes it, --control-plane-namespace names another place"
+                "StatefulSet maille-controller not found in namespace {namespace}; install it with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace"
             );
             return vec![Finding::failed("controllers-run", detail)];
         };
@@ -182,8 +182,8 @@ fn report(checks: Vec<Finding>, printer: Printer) -> Outcome {
         Ok(())
     } else {
         Err(Failure::failed(format!(
-            "{failed} of {} checks did not pass",
-            report.checks.len()
+            "{failed} of {} failed",
+            counted(report.checks.len(), "check", "checks")
         )))
     }
 }

@@ -27,8 +27,10 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
         .call(async |mut client| Ok(client.delete(request.clone()).await?.into_inner()))
         .await;
     let answer = answer.map_err(|status| {
-        Failure::from_status("delete", &status, &request.documents)
-            .next_if(Exit::NotFound, "`maille get KIND -A` lists what there is")
+        Failure::from_status("cannot delete", &status, &request.documents).next_if(
+            Exit::NotFound,
+            "`maille get KIND -A` lists the existing objects",
+        )
     })?;
     outcome::print(printer, answer.index, answer.results, Vec::new(), false)?;
     match args.wait.wait {

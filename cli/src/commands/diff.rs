@@ -10,7 +10,7 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::objects::Diff;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, counted, say};
 use crate::readable;
 
 use super::documents;
@@ -78,8 +78,9 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
     let answer = cluster
         .call(async |mut client| Ok(client.preview(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("diff", &status, &request.documents))?;
+    let answer = answer.map_err(|status| {
+        Failure::from_status("cannot preview the change", &status, &request.documents)
+    })?;
     let report = report(answer);
     for warning in &report.warnings {
         say(&format!("warning: {warning}"));
@@ -87,14 +88,14 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
     say_silent(&report.silent_controllers);
     if report.silent_streams > 0 {
         say(&format!(
-            "{} streams did not answer: their clients take in nothing at present; see `maille proxies`",
-            report.silent_streams
+            "{} did not respond: the proxies are not reading updates; see `maille proxies`",
+            counted(report.silent_streams, "xDS stream", "xDS streams")
         ));
     }
     if report.hidden_clients > 0 {
         say(&format!(
-            "{} more clients would be sent something; they are of namespaces that you may not see",
-            report.hidden_clients
+            "the change also affects {} in namespaces that you cannot view",
+            counted(report.hidden_clients, "proxy", "proxies")
         ));
     }
     printer.text(&report, || text(&report))
@@ -151,7 +152,7 @@ fn resource(resource: &api::PreviewedResource) -> Resource {
         after: read(after, &resource.after),
         text: match (change, resource.left_out) {
             (Change::SentAgain, _) => String::new(),
-            (_, true) => "  (left out: there is too much for one answer)\n".to_owned(),
+            (_, true) => "  (diff omitted: the response is too large)\n".to_owned(),
             _ => difference(resource),
         },
     }
@@ -188,15 +189,17 @@ fn text(report: &Report) -> String {
         text += &resource.text;
     }
     let clients = report.clients.len();
+    let proxies = counted(clients, "proxy", "proxies");
+    let resources = counted(count, "resource", "resources");
     let _infallible = match (clients, again) {
         (0, _) if report.hidden_clients > 0 => {
-            writeln!(text, "no client that you may see would be sent anything")
+            writeln!(text, "no proxy that you can view would receive an update")
         }
-        (0, _) => writeln!(text, "no client would be sent anything"),
-        (_, 0) => writeln!(text, "{clients} clients would be sent {count} resources"),
+        (0, _) => writeln!(text, "no proxy would receive an update"),
+        (_, 0) => writeln!(text, "{proxies} would receive {resources}"),
         _ => writeln!(
             text,
-            "{clients} clients would be sent {count} resources, and {again} again as they are"
+            "{proxies} would receive {resources}, plus {again} resent unchanged"
         ),
     };
     text
@@ -265,6 +268,6 @@ mod tests {
         };
         insta::assert_snapshot!(text(&report(answer)));
         let nobody = text(&report(api::PreviewResponse::default()));
-        assert_eq!(nobody, "no client would be sent anything\n");
+        assert_eq!(nobody, "no proxy would receive an update\n");
     }
 }

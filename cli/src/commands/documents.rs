@@ -31,8 +31,10 @@ pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
         .sum::<usize>();
     if size > INPUT_LIMIT {
         let message =
-            format!("the input has {size} bytes; at most {INPUT_LIMIT} can be written at once");
-        return Err(Failure::new(Exit::Refused, message).next("apply it in parts"));
+            format!("the input is {size} bytes, over the limit of {INPUT_LIMIT} bytes per write");
+        return Err(
+            Failure::new(Exit::Refused, message).next("split it and apply the parts separately")
+        );
     }
     Ok(documents)
 }
@@ -44,7 +46,7 @@ fn standard_input() -> Outcome<api::Document> {
         .lock()
         .take(INPUT_LIMIT as u64 + 1)
         .read_to_string(&mut text)
-        .map_err(|error| Failure::failed("read standard input").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot read standard input").caused_by(error))?;
     Ok(api::Document {
         file: "-".into(),
         text,
@@ -60,10 +62,12 @@ fn folder(name: &Path) -> Outcome<Vec<api::Document>> {
     paths.retain(|path| is_text(path));
     paths.sort();
     if paths.is_empty() {
-        let message = format!("{} holds no *.yaml, *.yml or *.json file", name.display());
-        return Err(
-            Failure::new(Exit::NotFound, message).next("sub-folders are not searched; name each")
+        let message = format!(
+            "{} contains no *.yaml, *.yml or *.json files",
+            name.display()
         );
+        return Err(Failure::new(Exit::NotFound, message)
+            .next("subdirectories are not searched; pass each one separately"));
     }
     paths.iter().map(|path| file(path)).collect()
 }
@@ -91,7 +95,7 @@ fn unreadable(name: &Path, error: std::io::Error) -> Failure {
     } else {
         Exit::Failed
     };
-    Failure::new(exit, format!("read {}", name.display())).caused_by(error)
+    Failure::new(exit, format!("cannot read {}", name.display())).caused_by(error)
 }
 
 #[cfg(test)]

@@ -25,6 +25,6 @@ async fn print(args: &Bootstrap, printer: Printer) -> Outcome {
         return printer.result(&value, Default::default);
     }
     let yaml = serde_saphyr::to_string(&value)
-        .map_err(|error| Failure::failed("write the bootstrap as YAML").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot write the bootstrap as YAML").caused_by(error))?;
     data(&yaml)
 }

@@ -32,17 +32,18 @@ pub(super) async fn run(args: &Get, cluster: &Cluster, printer: Printer) -> Outc
         consistency: args.consistency.to_wire().into(),
     };
     let answer = ask(&request, cluster).await;
-    let answer = answer.map_err(|status| Failure::from_status("get", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot get objects", &status, &[]))?;
     let state = answer.state.unwrap_or_default();
     if state.age_millis > 0 {
         say(&format!(
-            "as {} knew it; it last heard from a leader {} ms ago",
+            "possibly stale: read from {}, which last had contact with a leader {} ms ago",
             state.controller, state.age_millis
         ));
     }
     if answer.objects.is_empty() {
         if !name.is_empty() {
-            let message = format!("there is no {kind} {name} in {}", args.scope.place());
+            let message = format!("{kind} {name} not found in {}", args.scope.place());
             let next = instead(&request, &names(&request, cluster).await);
             return Err(Failure::new(Exit::NotFound, message).next(next));
         }
@@ -95,14 +96,16 @@ fn instead(request: &api::GetRequest, names: &[String]) -> String {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     match nearest(name, &names) {
         Some(near) => format!("did you mean `{near}`?"),
-        None if request.all_namespaces => format!("`maille get {kind} -A` lists what there is"),
-        None => format!("`maille get {kind} {name} -A` looks in every namespace"),
+        None if request.all_namespaces => {
+            format!("`maille get {kind} -A` lists the existing objects")
+        }
+        None => format!("`maille get {kind} {name} -A` searches all namespaces"),
     }
 }
 
 pub(super) fn parse(object: &api::Object) -> Outcome<Value> {
     serde_json::from_str(&object.json).map_err(|error| {
-        Failure::failed(format!("read {} {}", object.kind, object.name)).caused_by(error)
+        Failure::failed(format!("cannot read {} {}", object.kind, object.name)).caused_by(error)
     })
 }
 
@@ -111,7 +114,7 @@ fn yaml(objects: &[api::Object]) -> Outcome {
     for object in objects {
         let value = parse(object)?;
         let text = serde_saphyr::to_string(&value)
-            .map_err(|error| Failure::failed("write the object as YAML").caused_by(error))?;
+            .map_err(|error| Failure::failed("cannot write the object as YAML").caused_by(error))?;
         data(&format!("---\n{text}"))?;
     }
     Ok(())
@@ -128,7 +131,7 @@ fn table(objects: &[api::Object], live: &[String]) -> Rows {
     let common = ["kind", "namespace", "name"];
     let mut rows = Rows::new(common.into_iter().map(String::from).chain(narrow))
         .wide(wide.iter().cloned())
-        .wide(["changed at", "author", "live", "warnings"]);
+        .wide(["index", "author", "sync", "warnings"]);
     for (object, live) in objects.iter().zip(live) {
         let (narrow, mut wide) = split(&object.cells, object);
         let warnings = wide.pop().unwrap_or_default();
@@ -165,7 +168,8 @@ async fn live(
     let answer = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| Failure::from_status("ask the proxies", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
     let of = |object: &api::Object| liveness(object.changed_at, &answer.proxies);
     Ok(objects.iter().map(of).collect())
 }
@@ -175,11 +179,11 @@ fn liveness(changed_at: u64, proxies: &[api::Proxy]) -> String {
     let mut names: Vec<&str> = behind.map(|one| one.node.as_str()).collect();
     names.dedup();
     match names.as_slice() {
-        [] => "live".to_owned(),
-        few if few.len() <= NAMED => format!("behind: {}", few.join(", ")),
+        [] => "synced".to_owned(),
+        few if few.len() <= NAMED => format!("lagging: {}", few.join(", ")),
         many => {
             let more = many.len() - NAMED;
-            format!("behind: {} and {more} more", many[..NAMED].join(", "))
+            format!("lagging: {} and {more} more", many[..NAMED].join(", "))
         }
     }
 }
@@ -214,11 +218,11 @@ mod tests {
             instead(&request, &["till".to_owned(), "web-shop".to_owned()])
         };
         assert_eq!(instead("webshop", false), "did you mean `web-shop`?");
-        let everywhere = "`maille get svc bank -A` looks in every namespace";
+        let everywhere = "`maille get svc bank -A` searches all namespaces";
         assert_eq!(instead("bank", false), everywhere);
         assert_eq!(
             instead("bank", true),
-            "`maille get svc -A` lists what there is"
+            "`maille get svc -A` lists the existing objects"
         );
     }
 
@@ -227,7 +231,7 @@ mod tests {
         let columns = &["ports", "warnings"];
         let rows = table(
             &[object("Service", columns, &["8080", ""])],
-            &["live".into()],
+            &["synced".into()],
         );
         assert_eq!(
             rows.render(false),
@@ -235,7 +239,7 @@ mod tests {
         );
         assert_eq!(
             rows.render(true),
-            "KIND     NAMESPACE  NAME  PORTS  CHANGED AT  AUTHOR  LIVE  WARNINGS\nService  demo       api   8080   7           admin   live  -\n"
+            "KIND     NAMESPACE  NAME  PORTS  INDEX  AUTHOR  SYNC    WARNINGS\nService  demo       api   8080   7      admin   synced  -\n"
         );
     }
 
@@ -244,7 +248,7 @@ mod tests {
         let columns = &["virtual ip", "ports", "warnings"];
         let headless = object("Service", columns, &["", "80", ""]);
         assert_eq!(
-            table(&[headless], &["live".into()]).render(false),
+            table(&[headless], &["synced".into()]).render(false),
             "KIND     NAMESPACE  NAME  VIRTUAL IP  PORTS\nService  demo       api   -           80\n"
         );
     }
@@ -255,11 +259,11 @@ mod tests {
             object("Service", &["ports", "warnings"], &["8080", ""]),
             object("Workload", &["address", "warnings"], &["10.0.0.1", "odd"]),
         ];
-        let text = table(&both, &["live".into(), "live".into()]).render(true);
+        let text = table(&both, &["synced".into(), "synced".into()]).render(true);
         let mut lines = text.lines();
         assert_eq!(
             lines.next(),
-            Some("KIND      NAMESPACE  NAME  CHANGED AT  AUTHOR  LIVE  WARNINGS")
+            Some("KIND      NAMESPACE  NAME  INDEX  AUTHOR  SYNC    WARNINGS")
         );
         assert!(lines.next_back().is_some_and(|line| line.ends_with("odd")));
     }
@@ -271,9 +275,9 @@ mod tests {
             clean_through: if node == "a/a" { 9 } else { 4 },
             ..Default::default()
         });
-        assert_eq!(liveness(4, &proxies), "live");
-        assert_eq!(liveness(7, &proxies[..2]), "behind: a/b");
-        assert_eq!(liveness(7, &proxies), "behind: a/b, a/c, a/d and 1 more");
-        assert_eq!(liveness(7, &[]), "live");
+        assert_eq!(liveness(4, &proxies), "synced");
+        assert_eq!(liveness(7, &proxies[..2]), "lagging: a/b");
+        assert_eq!(liveness(7, &proxies), "lagging: a/b, a/c, a/d and 1 more");
+        assert_eq!(liveness(7, &[]), "synced");
     }
 }

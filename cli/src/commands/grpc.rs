@@ -22,8 +22,8 @@ async fn print(args: &Bootstrap) -> Outcome {
     };
     let files = settings.agent.files.as_ref();
     let files = files.ok_or_else(|| {
-        Failure::failed("find agent.files in what maille-proxy check-config prints")
-            .next("is maille-proxy of the same version as this program?")
+        Failure::failed("the output of `maille-proxy check-config` has no agent.files")
+            .next("check that maille-proxy has the same version as maille")
     })?;
     let value = bootstrap::bootstrap(&settings, files, &account);
     data(&format!("{value:#}\n"))

@@ -43,7 +43,7 @@ fn marked(documents: &[Document], wish: Wish) -> Outcome<String> {
     let mut texts = Vec::new();
     for document in documents {
         let changed = change(&document.text, wish).map_err(|error| {
-            Failure::new(Exit::Refused, format!("read {}", document.file)).caused_by(error)
+            Failure::new(Exit::Refused, format!("cannot read {}", document.file)).caused_by(error)
         })?;
         changed.1.iter().for_each(|done| say(&told(done, wish)));
         texts.push(changed.0);
@@ -86,20 +86,21 @@ async fn settings(reach: &ClusterReach) -> Outcome<tempfile::NamedTempFile> {
         .as_ref()
         .and_then(|map| map["data"]["controller.yaml"].as_str());
     let text = text.ok_or_else(|| {
-        Failure::new(Exit::NotFound, format!("the namespace {namespace} has no ConfigMap maille-config"))
-            .next("`maille install | kubectl apply -f -` brings Maille to a cluster; --control-plane-namespace names another place")
+        Failure::new(Exit::NotFound, format!("ConfigMap maille-config not found in namespace {namespace}"))
+            .next("install Maille with `maille install | kubectl apply -f -`, or select another namespace with --control-plane-namespace")
     })?;
     let written = tempfile::NamedTempFile::new().and_then(|file| {
         std::fs::write(file.path(), text)?;
         Ok(file)
     });
-    written.map_err(|error| Failure::failed("write a temporary file").caused_by(error))
+    written.map_err(|error| Failure::failed("cannot write a temporary file").caused_by(error))
 }
 
 /// Runs the controller's binary over a text. What it reports goes to the terminal.
 async fn controller(arguments: &[&Path], text: &str) -> Outcome<String> {
     let binary = sibling::binary("maille-controller")?;
-    let failed = |error| Failure::failed(format!("run {}", binary.display())).caused_by(error);
+    let failed =
+        |error| Failure::failed(format!("cannot run {}", binary.display())).caused_by(error);
     let mut child = Command::new(&binary)
         .args(arguments)
         .stdin(Stdio::piped())
@@ -116,7 +117,7 @@ async fn controller(arguments: &[&Path], text: &str) -> Outcome<String> {
     let ((), output) = tokio::join!(write, child.wait_with_output());
     let output = output.map_err(failed)?;
     if !output.status.success() {
-        let message = format!("maille-controller ended with {}", output.status);
+        let message = format!("maille-controller failed ({})", output.status);
         return Err(Failure::new(Exit::Refused, message));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())

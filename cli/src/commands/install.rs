@@ -57,9 +57,9 @@ pub(super) async fn upgrade(args: &Upgrade, reach: &ClusterReach, printer: Print
     let kubernetes = Kubernetes::open(reach).await?;
     let namespace = &reach.control_plane_namespace;
     let chosen = installed(&kubernetes, namespace).await?.ok_or_else(|| {
-        let message = format!("{namespace} has no Secret {VALUES}: `maille install` has not been applied there");
+        let message = format!("Secret {VALUES} not found in namespace {namespace}: Maille was not installed there with `maille install`");
         Failure::new(Exit::NotFound, message)
-            .next("name the namespace by --control-plane-namespace; what Helm has installed is upgraded by `helm upgrade`")
+            .next("select the namespace with --control-plane-namespace; if you installed with Helm, use `helm upgrade`")
     })?;
     let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/maille-controller");
     let there = kubernetes.get(&path).await?;
@@ -82,12 +82,12 @@ pub(super) async fn upgrade(args: &Upgrade, reach: &ClusterReach, printer: Print
     match leftovers::find(&kubernetes, namespace, &manifests).await {
         Ok(left) if left.is_empty() => {}
         Ok(left) => say(&format!(
-            "warning: what was installed before and these values do not have stays until you take it away:\n    {}",
+            "warning: the new values no longer include some installed resources; delete them with:\n    {}",
             leftovers::removal(&left, reach)
         )),
         // What is printed is whole all the same.
         Err(failure) => say(&format!(
-            "warning: whether something stays that these values do not have is not known: {failure}"
+            "warning: cannot check for leftover resources: {failure}"
         )),
     }
     Ok(())
@@ -180,9 +180,9 @@ async fn installed(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<C
     let damaged = || {
         Failure::new(
             Exit::Refused,
-            format!("the Secret {VALUES} in {namespace} is damaged"),
+            format!("Secret {VALUES} in namespace {namespace} is corrupt"),
         )
-        .next("`maille install` with the same values writes it anew")
+        .next("to recreate it, apply `maille install` with the same values")
     };
     Chosen::of_secret(&secret).ok_or_else(damaged).map(Some)
 }
@@ -221,7 +221,7 @@ fn manifests(chosen: &Chosen, namespace: &str, part: Part) -> Outcome<Vec<Manife
 fn refuse_shared(namespace: &str) -> Outcome {
     if namespace == "default" || namespace.starts_with("kube-") {
         let message = format!(
-            "Maille does not go to {namespace}: it takes a namespace of its own, which may be deleted with it"
+            "cannot install Maille in namespace {namespace}: it needs a dedicated namespace, because uninstalling may delete the namespace"
         );
         return Err(Failure::new(Exit::Usage, message));
     }
@@ -235,9 +235,9 @@ fn refuse_elsewhere(controllers: &[Value], namespace: &str) -> Outcome {
     let places: Vec<&str> = places.collect();
     match places.first() {
         Some(other) if !places.contains(&namespace) => {
-            let message = format!("Maille is not in {namespace}, but in {other}");
+            let message = format!("Maille is installed in namespace {other}, not in {namespace}");
             Err(Failure::new(Exit::NotFound, message)
-                .next(format!("--control-plane-namespace {other} names it")))
+                .next(format!("pass --control-plane-namespace {other}")))
         }
         _ => Ok(()),
     }
@@ -275,11 +275,11 @@ fn warnings(values: &Value) -> Vec<String> {
     // Who says `Never` has brought them.
     if is_no_registry && image["pullPolicy"] != "Never" {
         warnings.push(format!(
-            "no registry has the images {registry}/maille-…: bring them to every node (`make images`, docs/install.md), or name yours by --set image.registry=REGISTRY"
+            "the images {registry}/maille-… are not in a registry: load them onto every node (`make images`, see docs/guides/install-kubernetes.md), or pass --set image.registry=REGISTRY"
         ));
     }
     if values["storage"]["memory"] == true {
-        warnings.push("storage.memory is for trials: when all controllers' pods have gone at once, so have the mesh's objects and its certificate authority, and every pod with a sidecar has to be started again".to_owned());
+        warnings.push("storage.memory is for evaluation only: if all controller pods are lost at once, the mesh's objects and certificate authority are lost too, and every pod with a sidecar must be restarted".to_owned());
     }
     warnings
 }
@@ -322,7 +322,7 @@ fn still_meshed(pods: &[String]) -> Failure {
     }
     let message = format!("pods still have a sidecar: {named}");
     Failure::new(Exit::Refused, message).next(
-        "take the mark maille.dev/inject away from their namespace (`kubectl label namespace NAME maille.dev/inject-`, or `kubectl annotate` where it is an annotation) or workload (`maille uninject`), and start them anew; with --force they go on with the last that they were told, until their certificates end",
+        "remove maille.dev/inject from their namespace (`kubectl label namespace NAME maille.dev/inject-`, or `kubectl annotate` if it is an annotation) or workload (`maille uninject`), then restart them; with --force, the sidecars keep their last configuration until their certificates expire",
     )
 }
 
@@ -412,7 +412,10 @@ mod tests {
                 assert!(warning.contains(words), "{warning}");
             }
         };
-        check(json!({}), &["no registry has the images localhost/maille-"]);
+        check(
+            json!({}),
+            &["the images localhost/maille-… are not in a registry"],
+        );
         check(
             json!({"image": {"registry": "localhost/a"}}),
             &["localhost/a/"],
@@ -420,6 +423,6 @@ mod tests {
         check(json!({"image": {"registry": "localhost:5000"}}), &[]);
         check(json!({"image": {"pullPolicy": "Never"}}), &[]);
         let memory = json!({"image": {"registry": "a.example"}, "storage": {"memory": true}});
-        check(memory, &["storage.memory is for trials"]);
+        check(memory, &["storage.memory is for evaluation only"]);
     }
 }

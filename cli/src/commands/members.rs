@@ -44,11 +44,16 @@ pub(super) async fn run(args: &Members, cluster: &Cluster, printer: Printer) -> 
 
 async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
     let answer = cluster.members().await;
-    let answer = answer.map_err(|status| Failure::from_status("list the members", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot list the members", &status, &[]))?;
     let members = answer.members.into_iter().map(member).collect::<Vec<_>>();
     printer.result(&members, || {
-        let mut rows = Rows::new(["id", "name", "role", "reachable", "lag", "version"])
-            .wide(["peers", "xds", "admin", "levels"]);
+        let mut rows = Rows::new(["id", "name", "role", "reachable", "lag", "version"]).wide([
+            "peers",
+            "xds",
+            "admin",
+            "feature levels",
+        ]);
         for member in &members {
             rows.push([
                 member.id.to_string(),
@@ -95,9 +100,9 @@ async fn remove(member: &str, cluster: &Cluster, printer: Printer) -> Outcome {
     let answer = cluster
         .call_once(async |mut client| Ok(client.remove_member(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status(&format!("remove {member}"), &status, &[]))?;
-    let next = "its data directory cannot be used again; stop the process";
+    let answer = answer
+        .map_err(|status| Failure::from_status(&format!("cannot remove {member}"), &status, &[]))?;
+    let next = "stop its process; its data directory cannot be reused";
     printer.text(&Removed { removed: answer.id }, || {
         format!("removed {member} (id {}): {next}\n", answer.id)
     })
@@ -115,13 +120,13 @@ async fn transfer(member: &str, cluster: &Cluster, printer: Printer) -> Outcome 
                 .into_inner())
         })
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("hand over leadership", &status, &[]))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status("cannot transfer leadership", &status, &[]))?;
     let leader = answer.leader;
     printer.text(
         &Transferred {
             leader: leader.clone(),
         },
-        || format!("{leader} leads\n"),
+        || format!("{leader} is now the leader\n"),
     )
 }

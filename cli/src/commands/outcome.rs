@@ -53,7 +53,7 @@ pub(super) fn print(
         say(&if dry_run {
             "nothing was written (--dry-run)".to_string()
         } else {
-            format!("in force at mesh index {index}")
+            format!("applied at mesh index {index}")
         });
     }
     Ok(())

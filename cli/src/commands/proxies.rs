@@ -33,7 +33,8 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
     let answer = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| Failure::from_status("list the proxies", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
     say_silent(&answer.silent_controllers);
     if let Some(doubt) = answer.state.as_ref().and_then(doubt) {
         say(&doubt);
@@ -43,7 +44,7 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
         proxies.retain(|proxy| proxy.node.split('/').next() == Some(namespace));
         if proxies.is_empty() {
             say(&format!(
-                "nothing found in {namespace}; without -n every namespace is shown"
+                "no proxies found in {namespace}; omit -n to list all namespaces"
             ));
         }
     }
@@ -54,7 +55,7 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
 pub(super) fn say_silent(controllers: &[String]) {
     for controller in controllers {
         say(&format!(
-            "{controller} did not answer: clients that have a stream there are missing, or seem to have none"
+            "{controller} did not respond: proxies connected to it are missing, or appear disconnected"
         ));
     }
 }
@@ -63,7 +64,7 @@ pub(super) fn say_silent(controllers: &[String]) {
 fn doubt(state: &api::ReadState) -> Option<String> {
     (state.age_millis >= SILENCE_MILLIS).then(|| {
         format!(
-            "{} has been cut off from the other controllers for {} s: they may know more than it and its clients, whom it serves as before; `maille check` says what to do",
+            "{} has been partitioned from the other controllers for {} s: it still serves its proxies, but its configuration and theirs may be stale; run `maille check` for advice",
             state.controller,
             state.age_millis / 1_000
         )
@@ -90,21 +91,21 @@ fn proxy(proxy: api::Proxy) -> Proxy {
 
 fn table(proxies: &[Proxy]) -> Rows {
     let first = [
-        "node",
+        "workload",
         "identity",
         "controller",
-        "clean through",
-        "behind",
-        "refused",
+        "acked index",
+        "lag",
+        "last rejection",
     ];
     let mut rows = Rows::new(first).wide([
         "kind",
         "version",
-        "certificate until",
+        "certificate expires",
         "resources",
         "bytes",
         "connected",
-        "older level",
+        "outdated feature level",
     ]);
     for proxy in proxies {
         rows.push([
@@ -144,7 +145,7 @@ mod tests {
         };
         assert_eq!(said(250), None);
         let text = said(95_400).unwrap_or_default();
-        assert!(text.starts_with("c3 has been cut off"), "{text}");
+        assert!(text.starts_with("c3 has been partitioned"), "{text}");
         assert!(text.contains("for 95 s"), "{text}");
     }
 }

@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Proxy, reach: &ClusterReach, printer: Printer) ->
         } => {
             ask(&sidecar, Method::PUT, "/log-level", filter.clone()).await?;
             say(&format!(
-                "the log filter is {filter} until the sidecar restarts"
+                "log filter set to {filter} until the sidecar restarts"
             ));
             Ok(())
         }
@@ -50,25 +50,25 @@ pub(super) async fn run(args: &Proxy, reach: &ClusterReach, printer: Printer) ->
 async fn json(sidecar: &Sidecar<'_>, path: &str, printer: Printer) -> Outcome {
     let text = ask(sidecar, Method::GET, path, String::new()).await?;
     let value = serde_json::from_str::<Value>(&text)
-        .map_err(|error| Failure::failed("read the sidecar's answer").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot parse the sidecar's response").caused_by(error))?;
     printer.text(&value, || text.trim_end().to_string() + "\n")
 }
 
 async fn ask(sidecar: &Sidecar<'_>, method: Method, path: &str, body: String) -> Outcome<String> {
     let (doing, next, answer) = match sidecar {
         Sidecar::At(address) => (
-            format!("ask the sidecar at {address}"),
-            "the admin port is on the sidecar's own loopback: run this on its host, or pass --address; --pod asks that of a pod",
+            format!("cannot query the sidecar at {address}"),
+            "the admin port listens on the sidecar's loopback interface: run this command on the sidecar's host, pass --address, or pass --pod for a Kubernetes pod",
             exchange(address, method, path, body).await,
         ),
         Sidecar::In(port) => {
-            let doing = format!("ask the sidecar of {port}");
+            let doing = format!("cannot query the sidecar of {port}");
             let stream = port.connect().await.map_err(|error| {
                 Failure::new(Exit::Unreachable, doing.clone())
                     .caused_by(error)
-                    .next("`kubectl get pods` shows whether it runs; -n names its namespace")
+                    .next("check with `kubectl get pods` that the pod is running; use -n to select its namespace")
             })?;
-            let next = "has the pod a sidecar? `maille check --proxy` looks at all of them";
+            let next = "check that the pod has a sidecar; `maille check --proxy` checks all pods";
             let answer = exchange_over(stream, "localhost", method, path, body).await;
             (doing, next, answer)
         }
@@ -87,7 +87,7 @@ async fn ask(sidecar: &Sidecar<'_>, method: Method, path: &str, body: String) ->
 /// An answer that is none. Where the sidecar knows what is asked it says itself what is wrong with it.
 fn refused(doing: &str, status: StatusCode, text: &str) -> Failure {
     let message = format!("{doing}: {status}: {}", text.trim());
-    let other_version = "is the sidecar of the same version as this program?";
+    let other_version = "check that the sidecar has the same version as maille";
     match status {
         StatusCode::FORBIDDEN => Failure::new(Exit::Denied, message),
         StatusCode::NOT_FOUND => Failure::new(Exit::NotFound, message).next(other_version),

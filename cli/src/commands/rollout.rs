@@ -26,7 +26,7 @@ pub(super) async fn run(args: &Rollout, cluster: &Cluster, printer: Printer) -> 
     };
     let answer = advance(cluster, 0, step, 0).await?;
     match step {
-        Step::Abort => say(&format!("the rollout {} is taken back", answer.id)),
+        Step::Abort => say(&format!("rollout {} was rolled back", answer.id)),
         _ => outcome::print(printer, answer.index, answer.results, Vec::new(), false)?,
     }
     match limit.wait {
@@ -52,7 +52,7 @@ pub(super) async fn advance(
     let answer = cluster
         .call(async |mut client| Ok(client.move_rollout(request.clone()).await?.into_inner()))
         .await;
-    answer.map_err(|status| Failure::from_status("move the rollout", &status, &[]))
+    answer.map_err(|status| Failure::from_status("cannot update the rollout", &status, &[]))
 }
 
 /// A run's writes grow with the share, after the beginning, which is 1; the end comes last.
@@ -67,14 +67,15 @@ async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
     let answer = cluster
         .call(async |mut client| Ok(client.status(api::StatusRequest {}).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| Failure::from_status("status", &status, &[]))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status("cannot read the rollout status", &status, &[]))?;
     let views: Vec<View> = answer.rollout.into_iter().map(view).collect();
     if views.is_empty() && !printer.for_programs() {
-        say("no rollout is under way");
+        say("no rollout in progress");
         return Ok(());
     }
     printer.result(&views, || {
-        let mut rows = Rows::new(["id", "share", "author", "objects"]);
+        let mut rows = Rows::new(["id", "percent", "author", "objects"]);
         for view in &views {
             rows.push([
                 view.id.to_string(),

@@ -66,7 +66,8 @@ async fn objects(kind: &str, args: &Routes, cluster: &Cluster) -> Outcome<Vec<ap
         consistency: api::Consistency::Default.into(),
     };
     let answer = get::ask(&request, cluster).await;
-    let answer = answer.map_err(|status| Failure::from_status("list the routes", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot list the routes", &status, &[]))?;
     Ok(answer.objects)
 }
 

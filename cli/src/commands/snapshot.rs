@@ -60,9 +60,9 @@ pub(super) async fn run(
 /// Writes beside the file and renames at the end, so that a snapshot that exists is whole.
 async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
     if file.exists() {
-        let message = format!("{} exists", file.display());
+        let message = format!("{} already exists", file.display());
         return Err(Failure::new(Exit::Refused, message)
-            .next("name a new file: a snapshot is never overwritten"));
+            .next("choose a new file name; snapshots are never overwritten"));
     }
     let answer = cluster.call_once(async |mut client| {
         let mut stream = client
@@ -77,9 +77,10 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
     });
     let bytes = answer
         .await
-        .map_err(|status| Failure::from_status("save a snapshot", &status, &[]))?;
-    write(file, &bytes)
-        .map_err(|error| Failure::failed(format!("write {}", file.display())).caused_by(error))?;
+        .map_err(|status| Failure::from_status("cannot save a snapshot", &status, &[]))?;
+    write(file, &bytes).map_err(|error| {
+        Failure::failed(format!("cannot write {}", file.display())).caused_by(error)
+    })?;
     let saved = Saved {
         file: file.display().to_string(),
         bytes: bytes.len() as u64,
@@ -106,13 +107,15 @@ async fn controller(arguments: &[&Path]) -> Outcome {
         .stderr(Stdio::inherit())
         .output()
         .await
-        .map_err(|error| Failure::failed(format!("start {}", binary.display())).caused_by(error))?;
+        .map_err(|error| {
+            Failure::failed(format!("cannot start {}", binary.display())).caused_by(error)
+        })?;
     data(&String::from_utf8_lossy(&output.stdout))?;
     if output.status.success() {
         Ok(())
     } else {
         Err(Failure::failed(format!(
-            "maille-controller ended with {}",
+            "maille-controller failed ({})",
             output.status
         )))
     }

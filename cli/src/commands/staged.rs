@@ -7,7 +7,7 @@ use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 use crate::args::objects::Apply;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, say};
+use crate::printer::{Printer, counted, say};
 
 use super::{outcome, rollout, wait};
 
@@ -31,8 +31,9 @@ pub(super) async fn run(
     let answer = cluster
         .call(async |mut client| Ok(client.stage(request.clone()).await?.into_inner()))
         .await;
-    let begun =
-        answer.map_err(|status| Failure::from_status("stage", &status, &request.documents))?;
+    let begun = answer.map_err(|status| {
+        Failure::from_status("cannot start the rollout", &status, &request.documents)
+    })?;
     if begun.id == 0 {
         return outcome::print(printer, begun.index, begun.results, begun.warnings, false);
     }
@@ -65,7 +66,7 @@ fn shares(given: &[u32]) -> Outcome<Vec<u32>> {
     match given.split_last() {
         Some((100, stages)) if ascending && !stages.is_empty() => Ok(stages.to_vec()),
         _ => {
-            let message = "--staged takes growing shares that end with 100%";
+            let message = "--staged requires at least two increasing percentages, ending with 100%";
             Err(Failure::new(Exit::Usage, message).next("for example --staged 10%,50%,100%"))
         }
     }
@@ -75,15 +76,16 @@ fn reached(share: u32, stage: Option<api::Stage>) {
     // A controller that was asked again does not count again.
     let Some(stage) = stage else { return };
     say(&format!(
-        "at {share}%: {} of {} clients that it concerns",
-        stage.reached, stage.concerned
+        "stage {share}%: {} of {}",
+        stage.reached,
+        counted(stage.concerned, "affected proxy", "affected proxies")
     ));
 }
 
 /// Nobody refused it: it was a controller that did not move it on, and whom the rollout had reached keeps it.
 fn halted(failure: Failure) -> Failure {
     failure.next(
-        "what had begun was not taken back: `maille rollout` shows whether it is still under way; `maille rollout finish` or `abort` ends it",
+        "the change was not rolled back: check with `maille rollout` whether the rollout is still in progress, then run `maille rollout finish` or `maille rollout abort`",
     )
 }
 
@@ -92,14 +94,14 @@ async fn settle(cluster: &Cluster, id: u64, index: u64, limit: Duration) -> Outc
     let Err(failure) = wait::until_live(cluster, index, limit).await else {
         return Ok(());
     };
-    say("takes the rollout back");
+    say("rolling back");
     let aborted = rollout::advance(cluster, id, Step::Abort, 0).await;
     Err(match aborted {
         Ok(_) => failure.next(
-            "what had begun was taken back: nothing has changed; mend the objects and apply again",
+            "the change was rolled back, so nothing has changed; fix the objects and apply again",
         ),
         Err(other) => failure.next(format!(
-            "it could not be taken back ({other}); do that with `maille rollout abort`"
+            "the rollback failed ({other}); run `maille rollout abort`"
         )),
     })
 }

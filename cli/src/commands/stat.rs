@@ -145,8 +145,8 @@ pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Out
     let answer = cluster
         .call(async |mut client| Ok(client.loads(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("read what clients report", &status, &[]))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status("cannot read traffic statistics", &status, &[]))?;
     if printer.for_programs() {
         return printer.result(&for_programs(answer), Rows::default);
     }
@@ -255,7 +255,7 @@ fn remarks(answer: &api::LoadsResponse) -> Vec<String> {
     let counts: Vec<String> = counts.collect();
     let window = answer.window_seconds;
     let mut remarks = vec![match counts.is_empty() {
-        true => format!("nobody has reported anything within {window} s"),
+        true => format!("no proxy reported traffic in the last {window} s"),
         false => format!("the last {window} s, as reported by {}", counts.join(", ")),
     }];
     if !mute.is_empty() {
@@ -265,18 +265,18 @@ fn remarks(answer: &api::LoadsResponse) -> Vec<String> {
         };
         mute.truncate(NAMED);
         remarks.push(format!(
-            "connected, but without a report: {}{more}",
+            "connected, but not reporting: {}{more}",
             mute.join(", ")
         ));
     }
     for controller in &answer.silent_controllers {
         remarks.push(format!(
-            "{controller} does not answer: what was reported to it is missing"
+            "{controller} did not respond: the traffic reported to it is missing"
         ));
     }
     for controller in &answer.full_controllers {
         remarks.push(format!(
-            "{controller} had no room for all that was reported to it: something is missing"
+            "{controller} reached its limit for traffic reports: some traffic is missing"
         ));
     }
     remarks

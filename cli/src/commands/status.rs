@@ -44,15 +44,15 @@ pub(super) async fn run(cluster: &Cluster, printer: Printer) -> Outcome {
         match answer {
             Ok(status) => views.push(view(status.into_inner())),
             Err(status) => {
-                say(&format!("no answer: {}", status.message()));
+                say(&format!("warning: {}", status.message()));
                 silent = Some(status);
             }
         }
     }
     if let (true, Some(status)) = (views.is_empty(), silent) {
-        return Err(Failure::from_status("status", &status, &[]).next_if(
+        return Err(Failure::from_status("cannot read the status of any controller", &status, &[]).next_if(
             Exit::Unreachable,
-            "`maille check` looks for the reason; --socket on a controller's host asks that one without the network",
+            "run `maille check` to find the cause, or pass --socket on a controller's host to bypass the network",
         ));
     }
     printer.result(&views, || table(&views))
@@ -110,7 +110,7 @@ fn table(views: &[View]) -> Rows {
         "snapshot",
         "purged",
         "disk bytes",
-        "level",
+        "feature level",
         "sealed",
         "mesh hash",
     ]);

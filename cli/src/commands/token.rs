@@ -66,26 +66,27 @@ async fn make(args: &TokenCreate, cluster: &Cluster, printer: Printer) -> Outcom
     let answer = cluster
         .call(async |mut client| Ok(client.create_token(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| Failure::from_status("create a token", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot create a token", &status, &[]))?;
     let expires_at = time(answer.expires_at);
     if !printer.for_programs() {
         let grants = if args.controller {
-            "one controller may join".to_string()
+            "lets one controller join".to_string()
         } else {
             format!("grants {} once", answer.spiffe_id)
         };
         say(&format!(
-            "token {}: {grants}, until {expires_at}; it is not shown again",
+            "token {}: {grants}, expires at {expires_at}; it will not be shown again",
             answer.id
         ));
     }
     if args.at.is_empty() && !args.controller && leads_inside(&answer.token) {
         say(
-            "warning: the token leads to names that only the controllers' Kubernetes cluster knows; for a host outside of it say by --at where that reaches them (docs/hosts.md)",
+            "warning: the controller addresses in this token resolve only inside the Kubernetes cluster; for a host outside the cluster, pass --at with an address that it can reach (see docs/guides/install-hosts.md)",
         );
     }
     let token = reaching(answer.token, &args.at).map_err(|error| {
-        Failure::failed("write the controllers' addresses into the token").caused_by(error)
+        Failure::failed("cannot write the controllers' addresses into the token").caused_by(error)
     })?;
     let created = Created {
         id: answer.id,
@@ -122,7 +123,8 @@ async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
                 .into_inner())
         })
         .await;
-    let answer = answer.map_err(|status| Failure::from_status("list the tokens", &status, &[]))?;
+    let answer =
+        answer.map_err(|status| Failure::from_status("cannot list the tokens", &status, &[]))?;
     let tokens = answer.tokens.into_iter().map(listed).collect::<Vec<_>>();
     printer.result(&tokens, || {
         let mut rows = Rows::new(["id", "purpose", "identity", "expires", "used"]).wide(["author"]);
@@ -166,8 +168,9 @@ async fn revoke(id: &str, cluster: &Cluster, printer: Printer) -> Outcome {
     let answer = cluster
         .call(async |mut client| Ok(client.revoke_token(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer
-        .map_err(|status| Failure::from_status(&format!("revoke token {id}"), &status, &[]))?;
+    let answer = answer.map_err(|status| {
+        Failure::from_status(&format!("cannot revoke token {id}"), &status, &[])
+    })?;
     printer.text(
         &Revoked {
             revoked: id.to_string(),

@@ -63,7 +63,7 @@ fn clients(
 ) -> Outcome<Vec<ClientStatusResponse>> {
     let silent = || answers.iter().filter_map(|one| one.as_ref().err());
     for status in silent() {
-        say(&format!("no answer: {}", status.message()));
+        say(&format!("warning: {}", status.message()));
     }
     for answer in answers.iter().flatten() {
         if let Some(count) = answer
@@ -72,7 +72,7 @@ fn clients(
             .and_then(|one| one.to_str().ok())
         {
             say(&format!(
-                "{count} streams of one controller did not answer: their clients take in nothing at present"
+                "one controller got no response from {count} of its xDS streams: the proxies are not reading updates"
             ));
         }
     }
@@ -82,12 +82,17 @@ fn clients(
         return Ok(came);
     }
     if let Some(status) = silent().next() {
-        return Err(Failure::from_status("ask for client status", status, &[]));
+        return Err(Failure::from_status(
+            "cannot read the proxy's xDS status",
+            status,
+            &[],
+        ));
     }
-    let message =
-        format!("no controller that was asked has a stream of {node}, or it may not be shown");
+    let message = format!(
+        "{node} is not connected to any queried controller, or you do not have permission to view it"
+    );
     Err(Failure::new(Exit::NotFound, message)
-        .next("`maille proxies` lists who is there, as <namespace>/<workload>; with --socket only that controller is asked"))
+        .next("`maille proxies` lists the proxies as <namespace>/<workload>; with --socket, only that controller is queried"))
 }
 
 fn resource(stream: usize, one: GenericXdsConfig) -> Resource {
@@ -102,7 +107,7 @@ fn resource(stream: usize, one: GenericXdsConfig) -> Resource {
     let body = one.xds_config.or(error.failed_configuration);
     let read = body.map(|body| {
         readable::value(&body.type_url, &body.value)
-            .unwrap_or_else(|why| Value::String(format!("cannot be read: {why}")))
+            .unwrap_or_else(|why| Value::String(format!("cannot decode: {why}")))
     });
     Resource {
         stream,

@@ -37,11 +37,11 @@ pub(super) async fn run(
         // Without a cluster the own version is still an answer.
         match open().await {
             Ok(cluster) => versions.controllers = controllers(&cluster).await,
-            Err(failure) => say(&format!("no controller was asked: {failure}")),
+            Err(failure) => say(&format!("cannot query the controllers: {failure}")),
         }
     }
     printer.result(&versions, || {
-        let mut rows = Rows::new(["part", "version", "feature level"]);
+        let mut rows = Rows::new(["component", "version", "feature level"]);
         rows.push(["maille", versions.client, "-"]);
         for controller in &versions.controllers {
             rows.push([
@@ -67,7 +67,7 @@ async fn controllers(cluster: &Cluster) -> Vec<Controller> {
                     feature_level: status.feature_level,
                 });
             }
-            Err(status) => say(&format!("no answer: {}", status.message())),
+            Err(status) => say(&format!("warning: {}", status.message())),
         }
     }
     found

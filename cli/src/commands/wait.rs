@@ -7,7 +7,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{say, time};
+use crate::printer::{counted, say, time};
 
 use super::proxies::say_silent;
 
@@ -31,10 +31,15 @@ pub(super) async fn until_live(cluster: &Cluster, index: u64, limit: Duration) -
         let answer = cluster
             .call(async |mut client| Ok(client.await_live(request).await?.into_inner()))
             .await;
-        let answer = answer.map_err(|status| Failure::from_status("wait", &status, &[]))?;
+        let answer = answer
+            .map_err(|status| Failure::from_status("cannot wait for the proxies", &status, &[]))?;
         if answer.behind == 0 {
             say_silent(&answer.silent_controllers);
-            say(&format!("live at all {} proxies", answer.clients));
+            say(&format!(
+                "acknowledged by {} of {}",
+                answer.clients,
+                counted(answer.clients, "proxy", "proxies")
+            ));
             return Ok(());
         }
         if let Some(refusal) = answer.laggards.iter().find(|one| one.refuses(index)) {
@@ -48,40 +53,40 @@ pub(super) async fn until_live(cluster: &Cluster, index: u64, limit: Duration) -
             return Err(late(&answer, index, limit));
         }
         say(&format!(
-            "waiting for {} of {} proxies: {}",
+            "waiting for {} of {}: {}",
             answer.behind,
-            answer.clients,
+            counted(answer.clients, "proxy", "proxies"),
             names(&answer, NAMED)
         ));
     }
 }
 
 fn refused(proxy: &api::Proxy) -> Failure {
-    let message = format!("{} refuses the change: {}", proxy.node, proxy.last_nack);
+    let message = format!("{} rejected the change: {}", proxy.node, proxy.last_nack);
     Failure::new(Exit::Failed, message).next(
-        "what it had stays in force there; mend the objects and apply again, or take the change back; see `maille proxies`",
+        "the proxy keeps its previous configuration; fix the objects and apply again, or revert the change; see `maille proxies`",
     )
 }
 
 fn late(answer: &api::AwaitLiveResponse, index: u64, limit: Duration) -> Failure {
     let message = format!(
-        "after {} s, {} of {} proxies have not acknowledged mesh index {index}: {}",
+        "timed out after {} s waiting for {} of {} to acknowledge mesh index {index}: {}",
         limit.as_secs(),
         answer.behind,
-        answer.clients,
+        counted(answer.clients, "proxy", "proxies"),
         names(answer, answer.laggards.len())
     );
     Failure::new(Exit::Failed, message)
-        .next("the change is in force wherever it was acknowledged; see `maille proxies`")
+        .next("the change is in effect on the proxies that acknowledged it; see `maille proxies`")
 }
 
 fn refused_unseen(count: u32) -> Failure {
     let message = match count {
-        1 => "a proxy that you may not see refuses the change".to_owned(),
-        _ => format!("{count} proxies that you may not see refuse the change"),
+        1 => "a proxy that you cannot view rejected the change".to_owned(),
+        _ => format!("{count} proxies that you cannot view rejected the change"),
     };
     Failure::new(Exit::Failed, message).next(
-        "mend the objects and apply again, or take the change back; who may see all namespaces finds the words with `maille proxies`",
+        "fix the objects and apply again, or revert the change; a user who can view all namespaces can see the error with `maille proxies`",
     )
 }
 
@@ -96,22 +101,22 @@ fn names(answer: &api::AwaitLiveResponse, most: usize) -> String {
         }
     };
     others(seen.saturating_sub(most.min(answer.laggards.len())), "more");
-    others(answer.unseen as usize, "that you may not see");
+    others(answer.unseen as usize, "that you cannot view");
     named.join(", ")
 }
 
 /// Who is behind, and where it hangs.
 pub(super) fn name(proxy: &api::Proxy) -> String {
-    let absent = "no stream at any controller that answers";
+    let absent = "not connected to any reachable controller";
     match (proxy.controller.as_str(), proxy.certificate_not_after) {
         ("", 0) => format!("{} ({absent})", proxy.node),
         ("", end) => format!(
-            "{} ({absent}, and a certificate until {})",
+            "{} ({absent}, certificate valid until {})",
             proxy.node,
             time(end)
         ),
         (controller, _) => format!(
-            "{} (at {controller}, {} s behind)",
+            "{} (connected to {controller}, lagging by {} s)",
             proxy.node, proxy.behind_seconds
         ),
     }
@@ -135,16 +140,19 @@ mod tests {
             laggards,
             ..Default::default()
         };
-        let all = "a/b (at c1, 4 s behind), a/c (no stream at any controller that answers), a/d (at c2, 4 s behind)";
+        let all = "a/b (connected to c1, lagging by 4 s), a/c (not connected to any reachable controller), a/d (connected to c2, lagging by 4 s)";
         assert_eq!(names(&answer, 3), all);
-        assert_eq!(names(&answer, 1), "a/b (at c1, 4 s behind), and 2 more");
+        assert_eq!(
+            names(&answer, 1),
+            "a/b (connected to c1, lagging by 4 s), and 2 more"
+        );
         (answer.behind, answer.unseen) = (6, 3);
         assert_eq!(
             names(&answer, 3),
-            format!("{all}, and 3 that you may not see")
+            format!("{all}, and 3 that you cannot view")
         );
         answer.laggards.clear();
         answer.behind = 3;
-        assert_eq!(names(&answer, 3), "3 that you may not see");
+        assert_eq!(names(&answer, 3), "3 that you cannot view");
     }
 }

@@ -39,7 +39,7 @@ impl Child {
                 } else {
                     Exit::Failed
                 };
-                let message = format!("start {name} ({})", program.display());
+                let message = format!("cannot start {name} ({})", program.display());
                 Failure::new(exit, message).caused_by(error)
             })?;
         Ok(Child {
@@ -60,7 +60,7 @@ impl Child {
             return Ok(ended);
         }
         let ended = self.process.wait().await.map_err(|error| {
-            Failure::failed(format!("wait for the end of {}", self.name)).caused_by(error)
+            Failure::failed(format!("cannot wait for {} to exit", self.name)).caused_by(error)
         })?;
         self.ended = Some(ended);
         Ok(ended)
@@ -84,7 +84,7 @@ impl Child {
         if let Ok(ended) = tokio::time::timeout(limit, self.end()).await {
             return ended;
         }
-        crate::printer::say(&format!("{} does not end; it is killed", self.name));
+        crate::printer::say(&format!("{} did not exit in time; killing it", self.name));
         self.signal(Signal::KILL);
         self.end().await
     }
@@ -140,6 +140,10 @@ mod tests {
             .unwrap()
             .block_on(async { Child::start("Envoy", Path::new("/no/envoy"), &[]).unwrap_err() });
         assert_eq!(failure.exit(), Exit::NotFound);
-        assert!(failure.to_string().starts_with("start Envoy (/no/envoy): "));
+        assert!(
+            failure
+                .to_string()
+                .starts_with("cannot start Envoy (/no/envoy): ")
+        );
     }
 }

@@ -44,12 +44,12 @@ pub async fn run(args: &Run) -> Outcome {
     let account = tokio::select! {
         account = ready(&settings, args) => account,
         ended = agent.child.end() => {
-            let message = format!("the agent ended with {} before it had a certificate", ended?);
-            return Err(Failure::failed(message).next("what it said above tells why"));
+            let message = format!("the agent exited ({}) before it obtained a certificate", ended?);
+            return Err(Failure::failed(message).next("see the agent's log above for the cause"));
         }
         () = signals.next() => {
             agent.child.stop(AGENT_LIMIT).await?;
-            let message = "ended by a signal before the agent had a certificate";
+            let message = "interrupted by a signal before the agent obtained a certificate";
             return Err(Failure::new(Exit::Interrupted, message));
         }
     };
@@ -99,7 +99,8 @@ struct Signals {
 impl Signals {
     fn new() -> Outcome<Signals> {
         let listen = |kind| {
-            signal(kind).map_err(|error| Failure::failed("listen for signals").caused_by(error))
+            signal(kind)
+                .map_err(|error| Failure::failed("cannot listen for signals").caused_by(error))
         };
         Ok(Signals {
             terminate: listen(SignalKind::terminate())?,
@@ -156,7 +157,7 @@ impl Agent {
                 None => {
                     let ended = self.child.end().await;
                     let how = ended.map_or_else(|error| error.to_string(), |how| how.to_string());
-                    self.later(&format!("the agent ended ({how})"));
+                    self.later(&format!("the agent exited ({how})"));
                 }
             }
         }
@@ -167,7 +168,7 @@ impl Agent {
             self.pause = PAUSE.0;
         }
         say(&format!(
-            "{what}; Envoy goes on with what it has, the agent starts again in {:?}",
+            "{what}; Envoy keeps its current configuration; restarting the agent in {:?}",
             self.pause
         ));
         self.again_at = Some(Instant::now() + self.pause);
@@ -205,10 +206,10 @@ impl Pair {
             }
             never = self.agent.keep() => match never {},
             () = signals.next() => {
-                say("draining; a second signal ends at once");
+                say("draining; send a second signal to exit immediately");
                 tokio::select! {
                     () = self.drain() => {}
-                    () = signals.next() => say("ending at once"),
+                    () = signals.next() => say("exiting immediately"),
                 }
                 let ended = self.envoy.stop(ENVOY_LIMIT).await?;
                 self.agent.child.stop(ENVOY_LIMIT).await?;
@@ -217,7 +218,7 @@ impl Pair {
         };
         match code(ended) {
             0 => Ok(()),
-            code => Err(Failure::failed(format!("Envoy ended with {ended}")).with_code(code)),
+            code => Err(Failure::failed(format!("Envoy failed ({ended})")).with_code(code)),
         }
     }
 
@@ -227,7 +228,9 @@ impl Pair {
             .await
             .is_err()
         {
-            say("the workload is not withdrawn in time; others call it until its lease ends");
+            say(
+                "timed out deregistering the workload; clients may send it traffic until its lease expires",
+            );
         }
         let until = Instant::now() + self.drain_time;
         let asked = exchange(
@@ -237,7 +240,7 @@ impl Pair {
             String::new(),
         );
         if let Err(error) = asked.await {
-            say(&format!("Envoy does not drain: {error}"));
+            say(&format!("cannot drain Envoy: {error}"));
             return;
         }
         while Instant::now() < until && is_connected(&self.admin).await {
@@ -252,8 +255,8 @@ async fn withdraw(agent_admin: &str) {
         match exchange(agent_admin, Method::POST, "/withdraw", String::new()).await {
             Ok((StatusCode::ACCEPTED, _)) => sleep(LOOK).await,
             Ok((StatusCode::OK, _)) => return,
-            Ok((_, text)) => return say(&format!("the agent does not withdraw: {text}")),
-            Err(error) => return say(&format!("the agent does not withdraw: {error}")),
+            Ok((_, text)) => return say(&format!("cannot deregister the workload: {text}")),
+            Err(error) => return say(&format!("cannot deregister the workload: {error}")),
         }
     }
 }

@@ -93,12 +93,12 @@ fn what_is_skipped_says_why() {
     check(
         "kind: Pod\nspec: {hostNetwork: true}",
         "pod/?",
-        "host's network",
+        "uses hostNetwork",
     );
     check(
         "kind: Pod\nmetadata: {annotations: {maille.dev/inject: disabled}}",
         "pod/?",
-        "says disabled",
+        "is set to disabled",
     );
     check("x: &a {}\nkind: Pod\nmetadata: *a", "pod/?", "alias");
     let disabled = "kind: Pod\nmetadata:\n  annotations:\n    maille.dev/inject: disabled\n";

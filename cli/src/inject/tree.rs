@@ -11,7 +11,7 @@ const DEPTH_LIMIT: usize = 200;
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
     /// As the parser says it.
-    #[error("this is no YAML")]
+    #[error("invalid YAML")]
     Syntax(#[source] ScanError),
     /// Nested without an end.
     #[error("line {0} is nested too deeply")]

@@ -60,7 +60,7 @@ fn unforwarded(error: kube::Error) -> Error {
         kube::Error::UpgradeConnection(UpgradeConnectionError::ProtocolSwitch(
             StatusCode::FORBIDDEN,
         )) => {
-            let text = "the cluster does not let you forward its ports, which takes `get` and `create` of pods/portforward (docs/access.md)";
+            let text = "port forwarding is forbidden: you need the `get` and `create` permissions on pods/portforward (see docs/guides/admin-access.md)";
             Error::new(ErrorKind::PermissionDenied, text)
         }
         error => Error::other(error),
@@ -69,7 +69,7 @@ fn unforwarded(error: kube::Error) -> Error {
 
 impl std::fmt::Display for PodPort {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the pod {}", self.name)
+        write!(f, "pod {}", self.name)
     }
 }
 

@@ -13,7 +13,7 @@ pub(super) fn render(templates: &Templates, name: &str, data: &Value) -> Result<
         file: name.to_owned(),
         line: 1,
         column: 1,
-        message: "there is no such template".to_owned(),
+        message: "template not found".to_owned(),
     };
     let definition = templates.definitions.get(name).ok_or_else(missing)?;
     definition_text(templates, definition, data, 0).map_err(|failure| match failure {
@@ -183,10 +183,14 @@ impl Rendering<'_> {
             if rest.is_empty() && piped.is_none() {
                 return self.term(first, dot);
             }
-            return Err(Wrong::new(call.at, "this is a value, and takes no arguments").into());
+            return Err(Wrong::new(call.at, "cannot pass arguments to a value").into());
         };
         if !first.fields.is_empty() {
-            return Err(Wrong::new(call.at, "put the call in parentheses first").into());
+            return Err(Wrong::new(
+                call.at,
+                "put the function call in parentheses to access its fields",
+            )
+            .into());
         }
         let decides = match name.as_str() {
             "and" => Some(false),
@@ -204,7 +208,8 @@ impl Rendering<'_> {
         }
         arguments.extend(piped);
         if decides.is_some() {
-            let none = || Wrong::new(call.at, format!("`{name}` takes arguments")).into();
+            let none =
+                || Wrong::new(call.at, format!("`{name}` requires at least one argument")).into();
             return arguments.pop().ok_or_else(none);
         }
         if name == "include" {
@@ -221,7 +226,7 @@ impl Rendering<'_> {
             return Err(Wrong::new(at, format!("no template defines `{name}`")).into());
         };
         if self.depth == DEPTH_LIMIT {
-            return Err(Wrong::new(at, format!("`{name}` includes itself without end")).into());
+            return Err(Wrong::new(at, format!("`{name}` includes itself recursively")).into());
         }
         let data = rest.first().unwrap_or(&Value::Null);
         let text = definition_text(self.templates, definition, data, self.depth + 1);
@@ -252,7 +257,7 @@ impl Rendering<'_> {
 }
 
 fn unknown_variable(name: &str, at: usize) -> Wrong {
-    Wrong::new(at, format!("there is no variable `${name}` here"))
+    Wrong::new(at, format!("undefined variable `${name}`"))
 }
 
 /// A key that a map does not have is nothing; a key of nothing is a mistake, as in Go.
@@ -262,7 +267,11 @@ fn field(mut value: Value, fields: &[String]) -> Result<Value, String> {
             Value::Object(mut map) => map.remove(name).unwrap_or_default(),
             other => {
                 let path = fields[..index].join(".");
-                let what = if other.is_null() { "not set" } else { "no map" };
+                let what = if other.is_null() {
+                    "not set"
+                } else {
+                    "not a map"
+                };
                 return Err(format!("`.{path}` is {what}, so it has no `{name}`"));
             }
         };

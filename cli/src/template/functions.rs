@@ -22,8 +22,8 @@ pub(super) fn text(value: &Value) -> Result<String, String> {
         Value::Null => Ok(String::new()),
         Value::String(text) => Ok(text.clone()),
         Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
-        Value::Array(_) => Err("a list cannot be printed; `toYaml` makes it a text".to_owned()),
-        Value::Object(_) => Err("a map cannot be printed; `toYaml` makes it a text".to_owned()),
+        Value::Array(_) => Err("cannot print a list; convert it with `toYaml`".to_owned()),
+        Value::Object(_) => Err("cannot print a map; convert it with `toYaml`".to_owned()),
     }
 }
 
@@ -56,9 +56,9 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             _,
         ) => {
             let count = arguments.len();
-            return Err(format!("`{name}` does not take these {count} arguments"));
+            return Err(format!("invalid arguments for `{name}` ({count} given)"));
         }
-        _ => return Err(format!("the function `{name}` is not known here")),
+        _ => return Err(format!("unsupported function `{name}`")),
     })
 }
 
@@ -106,18 +106,18 @@ fn printf(format: &str, values: &[Value]) -> Result<String, String> {
             result.push('%');
             continue;
         }
-        let missing = || format!("`{format}` asks for more values than it gets");
+        let missing = || format!("too few arguments for format `{format}`");
         let value = values.next().ok_or_else(missing)?;
         match verb {
             's' | 'd' | 'v' => result.push_str(&text(value)?),
             'q' => result.push_str(&quote(value)?),
-            _ => return Err(format!("`%{verb}` is not known here")),
+            _ => return Err(format!("unsupported format verb `%{verb}`")),
         }
     }
     result.push_str(rest);
     match values.next() {
         None => Ok(result),
-        Some(_) => Err(format!("`{format}` asks for fewer values than it gets")),
+        Some(_) => Err(format!("too many arguments for format `{format}`")),
     }
 }
 

@@ -76,7 +76,7 @@ fn push_text(found: &mut Vec<Placed>, text: &str, at: usize, start: bool, end: b
 }
 
 fn comment_end(text: &str, start: usize) -> Result<Close, Wrong> {
-    let unclosed = || Wrong::new(start, "this comment has no end: it is `*/}}` or `*/ -}}`");
+    let unclosed = || Wrong::new(start, "unclosed comment: expected `*/}}` or `*/ -}}`");
     let end = start + text[start..].find("*/").ok_or_else(unclosed)? + 2;
     closing(text, end).ok_or_else(unclosed)
 }
@@ -107,7 +107,7 @@ fn action(text: &str, start: usize, open: usize, found: &mut Vec<Placed>) -> Res
         let rest = text[at..].trim_start();
         let begin = text.len() - rest.len();
         if rest.is_empty() {
-            return Err(Wrong::new(open, "this action has no end: `}}` is missing"));
+            return Err(Wrong::new(open, "unclosed action: expected `}}`"));
         }
         let (token, length) = token(rest).map_err(|message| Wrong::new(begin, message))?;
         push(token, begin, begin == at && at > start);
@@ -148,12 +148,12 @@ fn token(rest: &str) -> Result<(Token, usize), String> {
             };
             Ok((token, length))
         }
-        _ => Err(format!("`{first}` is not known in a template")),
+        _ => Err(format!("unexpected character `{first}`")),
     }
 }
 
 fn raw(rest: &str) -> Result<(Token, usize), String> {
-    let length = rest[1..].find('`').ok_or("this text has no end")?;
+    let length = rest[1..].find('`').ok_or("unterminated string")?;
     let text = Value::from(&rest[1..=length]);
     Ok((Token::Literal(text), length + 2))
 }
@@ -163,7 +163,7 @@ fn quoted(rest: &str) -> Result<(Token, usize), String> {
     let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
     match values.next() {
         Some(Ok(text)) => Ok((Token::Literal(Value::from(text)), values.byte_offset())),
-        _ => Err("this text has no end, or an escape that is not known here".to_owned()),
+        _ => Err("unterminated string or unsupported escape sequence".to_owned()),
     }
 }
 
@@ -172,6 +172,6 @@ fn number(rest: &str) -> Result<(Token, usize), String> {
     let text = &rest[..rest.find(|one| !part(one)).unwrap_or(rest.len())];
     let number: i64 = text
         .parse()
-        .map_err(|_| format!("`{text}` is no whole number"))?;
+        .map_err(|_| format!("`{text}` is not an integer"))?;
     Ok((Token::Literal(Value::from(number)), text.len()))
 }

@@ -84,7 +84,7 @@ pub(super) fn file(tokens: Vec<Placed>, length: usize) -> Result<Parsed, Wrong> 
             body,
             defined: parser.defined,
         }),
-        Ended::End | Ended::Else => Err(Wrong::new(ended.at, "there is nothing open here")),
+        Ended::End | Ended::Else => Err(Wrong::new(ended.at, "unexpected `end` or `else`")),
     }
 }
 
@@ -130,11 +130,11 @@ impl Parser {
         if self.take(token) {
             return Ok(());
         }
-        Err(Wrong::new(at, format!("{what} is expected here")))
+        Err(Wrong::new(at, format!("expected {what}")))
     }
 
     fn close(&mut self) -> Result<(), Wrong> {
-        self.expect(&Token::Close, "the end of the action, `}}`,")
+        self.expect(&Token::Close, "`}}`")
     }
 
     /// Everything up to an `end` or `else` that belongs to what was opened before. After `else`, the rest of its action is still to come.
@@ -163,7 +163,10 @@ impl Parser {
                         }
                         "define" if top => self.define(at)?,
                         "define" => {
-                            return Err(Wrong::new(at, "`define` stands inside of another action"));
+                            return Err(Wrong::new(
+                                at,
+                                "`define` cannot be nested in another action",
+                            ));
                         }
                         _ => nodes.push(self.action(&word, at)?),
                     }
@@ -220,7 +223,7 @@ impl Parser {
                 Ok(Node::Print(Pipeline { calls: vec![call] }))
             }
             "block" | "break" | "continue" => {
-                Err(Wrong::new(at, format!("`{word}` is not known here")))
+                Err(Wrong::new(at, format!("unsupported action `{word}`")))
             }
             _ => self.print_or_set(at),
         }
@@ -283,7 +286,7 @@ impl Parser {
                 let (otherwise, ending) = self.body(false)?;
                 match ending.word {
                     Ended::End => Ok((then, otherwise)),
-                    Ended::Else => Err(Wrong::new(ending.at, "a second `else`")),
+                    Ended::Else => Err(Wrong::new(ending.at, "duplicate `else`")),
                     Ended::File => Err(open()),
                 }
             }
@@ -327,7 +330,7 @@ impl Parser {
             terms.push(self.term()?);
         }
         if terms.is_empty() {
-            return Err(Wrong::new(at, "a value is expected here"));
+            return Err(Wrong::new(at, "expected a value"));
         }
         Ok(Call { terms, at })
     }
@@ -349,7 +352,7 @@ impl Parser {
                 self.expect(&Token::Right, "`)`")?;
                 Base::Group(inner)
             }
-            _ => return Err(Wrong::new(at, "a value is expected here")),
+            _ => return Err(Wrong::new(at, "expected a value")),
         };
         while let Some(Placed {
             token: Token::Field(name),

@@ -111,32 +111,29 @@ fn a_mistake_says_where_it_is() {
         "a\n é {{ .a.c.d }}",
         "2:7: `.a.c` is not set, so it has no `d`",
     );
-    check("{{ .a.b.c }}", "1:4: `.a.b` is no map, so it has no `c`");
-    check(
-        "{{ lookup \"v1\" }}",
-        "1:4: the function `lookup` is not known here",
-    );
+    check("{{ .a.b.c }}", "1:4: `.a.b` is not a map, so it has no `c`");
+    check("{{ lookup \"v1\" }}", "1:4: unsupported function `lookup`");
     check(
         "{{ .a.b | not 1 }}",
-        "1:11: `not` does not take these 2 arguments",
+        "1:11: invalid arguments for `not` (2 given)",
     );
     check("{{ if .a }}x", "1:1: `if` has no `end`");
-    check("x{{ end }}", "1:2: there is nothing open here");
-    check("{{ .a", "1:1: this action has no end: `}}` is missing");
-    check("{{ $x }}", "1:4: there is no variable `$x` here");
+    check("x{{ end }}", "1:2: unexpected `end` or `else`");
+    check("{{ .a", "1:1: unclosed action: expected `}}`");
+    check("{{ $x }}", "1:4: undefined variable `$x`");
     check("{{ include \"x\" . }}", "1:4: no template defines `x`");
     check(
         "{{ include \"x.yaml\" . }}",
-        "1:4: `x.yaml` includes itself without end",
+        "1:4: `x.yaml` includes itself recursively",
     );
     check("{{ eq 1 \"1\" }}", "1:4: 1 and \"1\" cannot be compared");
     check(
         "{{ .a }}",
-        "1:4: a map cannot be printed; `toYaml` makes it a text",
+        "1:4: cannot print a map; convert it with `toYaml`",
     );
     check(
         "{{ printf \"%s\" }}",
-        "1:4: `%s` asks for more values than it gets",
+        "1:4: too few arguments for format `%s`",
     );
-    check("{{ 1.5 }}", "1:4: `1.5` is no whole number");
+    check("{{ 1.5 }}", "1:4: `1.5` is not an integer");
 }

@@ -47,7 +47,8 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
     let answer = cluster
         .call(async |mut client| Ok(client.revoke(request.clone()).await?.into_inner()))
         .await;
-    let answer = answer.map_err(|status| failed(&format!("revoke {}", args.subject), &status))?;
+    let answer =
+        answer.map_err(|status| failed(&format!("cannot revoke {}", args.subject), &status))?;
     for warning in &answer.warnings {
         say(&format!("warning: {warning}"));
     }
@@ -82,13 +83,13 @@ pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer)
         .call(async |mut client| Ok(client.unrevoke(request.clone()).await?.into_inner()))
         .await;
     let answer = answer
-        .map_err(|status| failed(&format!("take back the revocation of {subject}"), &status))?;
+        .map_err(|status| failed(&format!("cannot undo the revocation of {subject}"), &status))?;
     let unrevoked = Unrevoked {
         unrevoked: answer.subject,
         index: answer.index,
     };
     printer.text(&unrevoked, || {
-        format!("{} is taken again\n", unrevoked.unrevoked)
+        format!("{} is no longer revoked\n", unrevoked.unrevoked)
     })
 }
 
@@ -101,7 +102,7 @@ pub(super) async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
                 .into_inner())
         })
         .await;
-    let answer = answer.map_err(|status| failed("list what is revoked", &status))?;
+    let answer = answer.map_err(|status| failed("cannot list revocations", &status))?;
     let revocations: Vec<Revocation> = answer.revocations.into_iter().map(shown).collect();
     printer.result(&revocations, || {
         let mut rows = Rows::new(["identity", "certificate", "revoked", "until", "reason"])

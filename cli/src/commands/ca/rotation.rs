@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::commands::proxies::say_silent;
 use crate::commands::wait;
 use crate::failure::{Failure, Outcome};
-use crate::printer::{Printer, time};
+use crate::printer::{Printer, counted, time};
 
 #[derive(Serialize)]
 struct Begun {
@@ -44,16 +44,16 @@ pub(super) async fn rotate(abort: bool, cluster: &Cluster, printer: Printer) -> 
         .call(async |mut client| Ok(client.rotate(request.clone()).await?.into_inner()))
         .await;
     let doing = match abort {
-        true => "take the new root back",
-        false => "begin to change the root",
+        true => "cannot abort the root CA rotation",
+        false => "cannot start the root CA rotation",
     };
     let answer = answer.map_err(|status| Failure::from_status(doing, &status, &[]))?;
     let begun = Begun {
         index: answer.index,
     };
     printer.text(&begun, || match abort {
-        true => "the new root is taken back; the mesh keeps the one that it has\n".to_owned(),
-        false => "everybody is told of a new root. It signs once all trust it, and the old one goes after its last certificate: both by themselves.\n`maille ca rotation` shows who is waited for, `maille ca rotate --abort` takes the new root back while it does not sign\n".to_owned(),
+        true => "root CA rotation aborted; the mesh keeps its current root\n".to_owned(),
+        false => "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n".to_owned(),
     })
 }
 
@@ -61,8 +61,9 @@ pub(super) async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
     let answer = cluster
         .call(async |mut client| Ok(client.rotation(api::RotationRequest {}).await?.into_inner()))
         .await;
-    let answer = answer
-        .map_err(|status| Failure::from_status("show the change of the root", &status, &[]))?;
+    let answer = answer.map_err(|status| {
+        Failure::from_status("cannot read the root CA rotation status", &status, &[])
+    })?;
     let silent = answer
         .trust
         .iter()
@@ -95,41 +96,48 @@ fn view(answer: api::RotationResponse) -> Rotation {
 fn why(proxy: &api::Proxy) -> String {
     match proxy.last_nack.as_str() {
         "" => wait::name(proxy),
-        refused => format!("{} (refused {refused})", proxy.node),
+        refused => format!("{} (rejected {refused})", proxy.node),
     }
 }
 
 fn described(rotation: &Rotation) -> String {
     let Some(active) = &rotation.active else {
-        return "there is no root yet\n".to_owned();
+        return "the mesh has no root CA yet\n".to_owned();
     };
     let (signs, since) = (&active.subject, &rotation.since);
     let Some(other) = &rotation.other else {
         let until = &active.not_after;
-        return format!("the root does not change: {signs} signs, until {until}\n");
+        return format!(
+            "no rotation in progress: {signs} is the active root and expires at {until}\n"
+        );
     };
     let name = &other.subject;
     let mut lines = match other.phase {
         "retiring" => vec![
-            format!("{signs} signs since {since}"),
+            format!("{signs} has been the active root since {since}"),
             format!(
-                "{name} goes after its last certificate: {} are good, the last until {}",
+                "{name} will be removed after its last certificate expires: {} still valid, the last until {}",
                 rotation.remaining_certificates, rotation.remaining_until
             ),
         ],
         _ => vec![
-            format!("{signs} signs"),
-            format!("{name} is prepared since {since}, and signs once everybody trusts it"),
+            format!("{signs} is the active root"),
+            format!("{name} was prepared at {since} and becomes active once all proxies trust it"),
             match rotation.behind {
-                0 => "everybody does: it signs in a moment".to_owned(),
-                behind => format!("waiting for {behind} of {}:", rotation.proxies),
+                0 => "all proxies trust it; it becomes active shortly".to_owned(),
+                behind => format!(
+                    "waiting for {behind} of {}:",
+                    counted(rotation.proxies, "proxy", "proxies")
+                ),
             },
         ],
     };
     lines.extend(rotation.waiting_for.iter().map(|one| format!("  {one}")));
     let late = rotation.late_controllers.iter();
     lines.extend(late.map(|controller| {
-        format!("{controller} has signed with the old root since; its log says why")
+        format!(
+            "{controller} has signed with the old root since the switch; see its log for the reason"
+        )
     }));
     lines.join("\n") + "\n"
 }

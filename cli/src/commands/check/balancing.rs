@@ -52,9 +52,9 @@ fn judge(network: &str, balances: bool, remedy: &str) -> Finding {
     Finding::new(
         "services-seen",
         !balances,
-        format!("{network} leaves it to sidecars to balance"),
+        format!("{network} leaves load balancing to the sidecars"),
         format!(
-            "{network} balances within pods, before a sidecar sees which service is called, so routes and policies of services have no effect; {remedy}"
+            "{network} load-balances at the socket level inside pods, before the sidecar sees the Service address, so routes and policies for Services have no effect; {remedy}"
         ),
     )
 }

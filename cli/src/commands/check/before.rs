@@ -118,9 +118,9 @@ fn judged_domain(domain: &str) -> Option<Finding> {
     let finding = Finding::new(
         "cluster-domain",
         domain == DOMAIN,
-        format!("services have their names in {domain}"),
+        format!("the cluster domain is {domain}"),
         format!(
-            "services have their names in {domain}, and nobody would find the controllers in {DOMAIN}; install with --set clusterDomain={domain}"
+            "the cluster domain is {domain}, so the controllers' names under {DOMAIN} would not resolve; install with --set clusterDomain={domain}"
         ),
     );
     Some(finding.or_warning())
@@ -151,7 +151,7 @@ fn new_enough(version: &Value) -> Finding {
         text("major") != "1" || minor >= OLDEST,
         text("gitVersion").to_owned(),
         format!(
-            "{} is too old: Maille needs 1.{OLDEST}, which has sidecar containers and lets others wait before they stop",
+            "{} is too old: Maille needs 1.{OLDEST} or later, for native sidecar containers and preStop sleep hooks",
             text("gitVersion")
         ),
     )
@@ -168,9 +168,9 @@ fn node_versions(nodes: &[Value]) -> Finding {
     Finding::about(
         "node-versions",
         &old,
-        "all nodes are new enough",
+        "all nodes run a supported version",
         &format!(
-            "older than 1.{OLDEST}: pods with sidecars do not start there, or lose calls when they end; upgrade these nodes"
+            "older than 1.{OLDEST}: pods with sidecars fail to start on these nodes, or drop requests when they terminate; upgrade the nodes"
         ),
     )
     .or_warning()
@@ -178,7 +178,7 @@ fn node_versions(nodes: &[Value]) -> Finding {
 
 /// There a pod's rights come from whoever makes it, so a trial by an administrator says nothing of others' pods.
 fn on_openshift() -> Finding {
-    let detail = "this is OpenShift, which lets pods neither choose their user nor redirect traffic; let nodes redirect (docs/cni.md has the values and the constraints), and install with --set openshift=true,cni.enabled=true";
+    let detail = "this cluster runs OpenShift, where pods cannot choose their user ID or redirect traffic; install the CNI plugin (see docs/guides/cni.md for the values and security context constraints), then install with --set openshift=true,cni.enabled=true";
     Finding::failed("openshift", detail.to_owned()).or_warning()
 }
 
@@ -199,10 +199,10 @@ async fn rights(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
         "rights",
         &missing,
         &format!(
-            "you may make all {} kinds of objects of an installation",
+            "you can create all {} resource types that the installation needs",
             needed.len()
         ),
-        "you may not create these; let whoever administers the cluster apply what `maille install` prints",
+        "you do not have permission to create these resources; ask a cluster administrator to apply the output of `maille install`",
     ))
 }
 
@@ -229,15 +229,15 @@ fn storage(classes: &[Value]) -> Finding {
     let known = match classes {
         [] => String::new(),
         classes => format!(
-            " (there are {})",
+            " (available: {})",
             some(&classes.iter().map(name).collect::<Vec<_>>())
         ),
     };
     Finding::new(
         "storage",
         default.is_some(),
-        format!("volumes come from the storage class {}", default.unwrap_or_default()),
-        format!("no storage class is the default; install with --set storage.class=NAME{known}, or, for a trial, with --set storage.memory=true"),
+        format!("volumes use the default storage class {}", default.unwrap_or_default()),
+        format!("there is no default storage class; install with --set storage.class=NAME{known}, or, for evaluation only, with --set storage.memory=true"),
     )
     .or_warning()
 }
@@ -253,8 +253,8 @@ fn pod_security(namespaces: &[Value]) -> Finding {
     Finding::about(
         "pod-security",
         &strict,
-        "no namespace forbids what a sidecar's init container needs",
-        "the pod security level there forbids NET_ADMIN, which a sidecar's init container needs; pods there can be meshed once nodes redirect (`maille install-cni`), or the level is `privileged`",
+        "no namespace's Pod Security level blocks the sidecar's init container",
+        "the Pod Security level forbids NET_ADMIN, which the sidecar's init container needs; to mesh pods in these namespaces, install the CNI plugin (`maille install-cni`) or set the level to `privileged`",
     )
     .or_warning()
 }
@@ -268,8 +268,8 @@ fn other_meshes(webhooks: &[Value]) -> Finding {
     Finding::about(
         "other-meshes",
         &others.collect::<Vec<_>>(),
-        "no other mesh puts sidecars into pods",
-        "it puts sidecars into pods, too; a pod can be in one mesh only, so mark each namespace for one of them",
+        "no other mesh injects sidecars",
+        "another mesh also injects sidecars; a pod can join only one mesh, so enable injection for only one of them in each namespace",
     )
     .or_warning()
 }
@@ -295,8 +295,8 @@ fn clocks(leases: &[Value], server: Option<Timestamp>, here: Timestamp) -> Findi
     Finding::about(
         "clocks",
         &wrong,
-        "they agree",
-        "away from the API server's clock; certificates need clocks that agree, so let a time service set them",
+        "clocks are in sync",
+        "the clock differs from the API server's; certificates require synchronized clocks, so enable time synchronization (NTP)",
     )
     .or_warning()
 }
@@ -311,8 +311,8 @@ fn not_installed(sets: &[Value]) -> Finding {
     Finding::about(
         "not-installed",
         &sets.iter().map(place).collect::<Vec<_>>(),
-        "Maille is not there yet",
-        "Maille is there already; `maille upgrade | kubectl apply -f -` changes it",
+        "Maille is not installed yet",
+        "Maille is already installed; use `maille upgrade | kubectl apply -f -` to change it",
     )
     .or_warning()
 }
@@ -332,8 +332,8 @@ fn architectures(nodes: &[Value]) -> Finding {
     Finding::about(
         "architectures",
         several,
-        "all nodes have the same",
-        "there are nodes of each, and `make images` makes images for its own machine's alone; without those for the others (docs/install.md), controllers and pods with sidecars fail there",
+        "all nodes have the same architecture",
+        "the nodes have different architectures, and `make images` builds only for the local one; controllers and pods with sidecars fail on nodes that have no matching image (see docs/guides/install-kubernetes.md)",
     )
     .or_warning()
 }
@@ -361,7 +361,7 @@ mod tests {
     fn nodes_that_are_behind_the_api_server_are_named() {
         let node = |version: &str| json!({"metadata": {"name": "a"}, "status": {"nodeInfo": {"kubeletVersion": version}}});
         let new = [node("v1.30.4+k3s1"), node("v1.36.3-gke.1200"), node("")];
-        check(&node_versions(&new), true, "new enough");
+        check(&node_versions(&new), true, "supported version");
         let old = [node("v1.29.15-eks-1"), node("v1.36.3")];
         check(&node_versions(&old), false, "a: older than 1.30");
     }
@@ -406,7 +406,7 @@ mod tests {
     fn storage_names_what_there_is() {
         let class = |default: &str| json!({"metadata": {"name": "fast", "annotations": {"storageclass.kubernetes.io/is-default-class": default}}});
         check(&storage(&[class("true")]), true, "fast");
-        check(&storage(&[class("false")]), false, "there are fast");
+        check(&storage(&[class("false")]), false, "available: fast");
         check(&storage(&[]), false, "storage.memory=true");
     }
 
@@ -436,7 +436,7 @@ mod tests {
         check(
             &not_installed(&[named("maille-controller")]),
             false,
-            "x: Maille is there already",
+            "x: Maille is already installed",
         );
     }
 
@@ -461,11 +461,15 @@ mod tests {
     fn a_clock_that_is_ahead_is_named() {
         let time = |second: i64| Timestamp::from_second(1_800_000_000 + second).unwrap();
         let lease = |second: i64| json!({"metadata": {"name": "node-1"}, "spec": {"renewTime": time(second).to_string()}});
-        check(&clocks(&[lease(-8)], Some(time(0)), time(1)), true, "agree");
+        check(
+            &clocks(&[lease(-8)], Some(time(0)), time(1)),
+            true,
+            "in sync",
+        );
         check(
             &clocks(&[lease(-9999)], Some(time(0)), time(0)),
             true,
-            "agree",
+            "in sync",
         );
         check(
             &clocks(&[lease(60)], Some(time(0)), time(0)),

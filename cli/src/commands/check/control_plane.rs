@@ -134,18 +134,18 @@ fn running(set: &Value, pods: &[Value], lost_nodes: &BTreeSet<String>) -> Findin
     let settled = is_settled(set);
     if waiting.is_empty() {
         let why = if settled {
-            "their pods are not there yet"
+            "the controller pods have not been created yet"
         } else {
-            "they are being replaced, one after the other"
+            "a rolling update is in progress"
         };
         waiting.push(why.to_owned());
     }
     Finding::new(
         "controllers-run",
         ready >= wanted && settled,
-        format!("{ready} of {wanted} are ready"),
+        format!("{ready} of {wanted} ready"),
         format!(
-            "{ready} of {wanted} are ready; {}; `kubectl describe` and `kubectl logs` of the pod say more",
+            "{ready} of {wanted} ready; {}; for details, run `kubectl describe` and `kubectl logs` on the pod",
             waiting.join("; ")
         ),
     )
@@ -177,7 +177,7 @@ fn why_not_ready(pod: &Value, lost_nodes: &BTreeSet<String>) -> Option<String> {
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if lost_nodes.contains(node) {
         return Some(format!(
-            "{name}: its node {node} does not answer: bring it back, or, if it is gone for good, `kubectl delete node {node}`, and the pod starts on another"
+            "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod"
         ));
     }
     let scheduled = condition(pod, "PodScheduled").filter(|one| one["status"] == "False");
@@ -194,7 +194,7 @@ fn why_not_ready(pod: &Value, lost_nodes: &BTreeSet<String>) -> Option<String> {
     });
     let unscheduled = || Some(scheduled?["message"].as_str()?.to_owned());
     let why = held.or_else(unscheduled);
-    let why = why.unwrap_or_else(|| "is starting".to_owned());
+    let why = why.unwrap_or_else(|| "starting".to_owned());
     Some(format!("{name}: {}", why.trim_end()))
 }
 
@@ -212,8 +212,8 @@ fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
     Finding::about(
         "webhooks-registered",
         &missing,
-        "the API server knows the controllers",
-        "not there, or without caBundle; `maille upgrade | kubectl apply -f -` makes it, and the controller that leads writes the caBundle; its log says why not",
+        "the webhooks are registered with the API server",
+        "missing, or has no caBundle; `maille upgrade | kubectl apply -f -` creates the webhook, and the leader writes its caBundle; if the caBundle stays empty, check the leader's log",
     )
 }
 
@@ -238,9 +238,9 @@ fn reached(refusal: Option<String>) -> Finding {
     Finding::new(
         "webhooks-called",
         failure.is_none(),
-        "the API server reaches the controllers".to_owned(),
+        "the API server can call the webhooks".to_owned(),
         format!(
-            "{}; pods that are to have a sidecar are refused: let the API server reach port 8443 of the controllers' pods (docs/install.md)",
+            "{}; pods that need a sidecar will be rejected; allow the API server to reach port 8443 on the controller pods (see docs/guides/install-kubernetes.md)",
             failure.unwrap_or_default()
         ),
     )
@@ -259,7 +259,7 @@ pub(super) async fn trust(
             .map(|root| root.der.to_vec())
             .collect(),
         Err(status) => {
-            let detail = format!("no answer: {}", status.message());
+            let detail = format!("query failed: {}", status.message());
             return Ok(Finding::failed("roots-spread", detail));
         }
     };
@@ -292,8 +292,8 @@ fn spread(roots: &BTreeSet<Vec<u8>>, held: &[(String, Vec<u8>)]) -> Finding {
     Finding::about(
         "roots-spread",
         &old,
-        "webhooks and namespaces have the mesh's roots",
-        "not the roots that the mesh has now; the controller that leads writes them within seconds, and its log says why not",
+        "webhooks and namespaces have the current root certificates",
+        "the root certificates are out of date; the leader normally updates them within seconds; if this persists, check its log",
     )
 }
 
@@ -324,12 +324,12 @@ mod tests {
             assert_eq!(finding.passed, passed);
             assert!(finding.detail.contains(words), "{}", finding.detail);
         };
-        check(1, &[ready()], true, "1 of 1 are ready");
+        check(1, &[ready()], true, "1 of 1 ready");
         check(
             3,
             &[],
             false,
-            "0 of 3 are ready; their pods are not there yet",
+            "0 of 3 ready; the controller pods have not been created yet",
         );
         let waiting = |reason: &str| json!({"containerStatuses": [{"state": {"waiting": {"reason": reason, "message": "x"}}}]});
         check(
@@ -342,14 +342,14 @@ mod tests {
             1,
             &[pod("c-1", waiting("PodInitializing"))],
             false,
-            "c-1: is starting",
+            "c-1: starting",
         );
         let unscheduled = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "no volume"}]});
         check(1, &[pod("c-1", unscheduled)], false, "c-1: no volume");
         // The kubelet there has said last that its container runs.
         let mut lost = pod("c-1", json!({}));
         lost["spec"]["nodeName"] = json!("gone");
-        check(1, &[lost], false, "c-1: its node gone does not answer");
+        check(1, &[lost], false, "c-1: its node gone is not ready");
     }
 
     #[test]

@@ -54,7 +54,7 @@ fn judge(kinds: &[Kind], versions: &[String]) -> Finding {
     const NAME: &str = "gateway-api";
     let first = kinds.iter().find(|(name, _)| name == FIRST);
     let Some(first) = first.and_then(|(_, found)| found.as_ref()) else {
-        let detail = "HTTPRoute is not there; without the kinds of the Gateway API (https://gateway-api.sigs.k8s.io) there are no routes, and everything else works";
+        let detail = "the HTTPRoute CRD is not installed; routes require the Gateway API CRDs (https://gateway-api.sigs.k8s.io), but everything else works without them";
         return Finding::failed(NAME, detail.to_owned()).or_warning();
     };
     let (mut good, mut wrong) = (Vec::new(), Vec::new());
@@ -65,17 +65,17 @@ fn judge(kinds: &[Kind], versions: &[String]) -> Finding {
         let served: Vec<&str> = served.filter_map(|one| one["name"].as_str()).collect();
         match versions.iter().find(|one| served.contains(&one.as_str())) {
             Some(version) => good.push(format!("{name} {version}")),
-            None => wrong.push(format!("{name} (as {})", served.join(", "))),
+            None => wrong.push(format!("{name} (served as {})", served.join(", "))),
         }
     }
     let release = &first["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"];
-    let release = release.as_str().unwrap_or("of an unknown version");
-    let good = format!("its routes are there, {release}: {}", good.join(", "));
+    let release = release.as_str().unwrap_or("unknown version");
+    let good = format!("Gateway API is installed ({release}): {}", good.join(", "));
     if let Some(theirs) = of_linkerd(kinds).filter(|_| wrong.is_empty()) {
         return Finding::failed(NAME, format!("{good}; {theirs}")).or_warning();
     }
     let remedy = format!(
-        "controllers read {} and none of these is served there, so such objects are nothing to the mesh; install a release of the Gateway API that has one (https://gateway-api.sigs.k8s.io), or a newer Maille",
+        "the controllers support {}, but the cluster serves none of these versions, so the mesh ignores these objects; install a Gateway API release that serves one of them (https://gateway-api.sigs.k8s.io), or upgrade Maille",
         versions.join(", ")
     );
     Finding::about(NAME, &wrong, &good, &remedy).or_warning()
@@ -92,7 +92,7 @@ fn of_linkerd(kinds: &[Kind]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "Linkerd has brought them, and `linkerd uninstall` deletes them with all routes, the mesh's too, unless you run this before: \
+        "Linkerd installed these CRDs, so `linkerd uninstall` will delete them and all routes, including Maille's, unless you first run: \
          `kubectl label customresourcedefinition {} {LINKERDS}-`",
         theirs.join(" ")
     ))
@@ -129,18 +129,18 @@ mod tests {
         check(
             &[("httproutes", both), ("tlsroutes", old)],
             true,
-            "of an unknown version: httproutes v1, tlsroutes v1alpha3",
+            "(unknown version): httproutes v1, tlsroutes v1alpha3",
         );
     }
 
     #[test]
     fn what_is_not_there_or_cannot_be_read_is_a_warning() {
-        check(&[], false, "HTTPRoute is not there");
+        check(&[], false, "HTTPRoute CRD is not installed");
         let newer: &[(&str, bool)] = &[("v1", false), ("v2", true), ("v3", true)];
         check(
             &[("httproutes", &[("v1", true)]), ("tcproutes", newer)],
             false,
-            "tcproutes (as v2, v3): controllers read v1, v1beta1, ",
+            "tcproutes (served as v2, v3): the controllers support v1, v1beta1, ",
         );
     }
 

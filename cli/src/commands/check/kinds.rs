@@ -27,9 +27,9 @@ fn defined(kinds: &[Kind]) -> Finding {
     let mut wrong = Vec::new();
     for (name, wanted, found) in kinds {
         match found {
-            None => wrong.push(format!("{name} (not there)")),
+            None => wrong.push(format!("{name} (missing)")),
             Some(found) if !holds(&found["spec"]["versions"], &wanted["spec"]["versions"]) => {
-                wrong.push(format!("{name} (old)"));
+                wrong.push(format!("{name} (outdated)"));
             }
             Some(_) => {}
         }
@@ -37,8 +37,8 @@ fn defined(kinds: &[Kind]) -> Finding {
     let finding = Finding::about(
         "kinds-current",
         &wrong,
-        "the cluster has Maille's kinds as this version knows them",
-        "what only a newer definition knows is dropped from objects; `maille install --crds | kubectl apply -f -` brings them, or `helm upgrade --install maille-crds charts/maille-crds`",
+        "Maille's CRDs are up to date",
+        "Kubernetes drops fields that the installed CRDs do not define; update them with `maille install --crds | kubectl apply -f -` or `helm upgrade --install maille-crds charts/maille-crds`",
     );
     match kinds.iter().any(|(_, _, found)| found.is_none()) {
         true => finding,
@@ -82,16 +82,11 @@ mod tests {
             assert!(finding.detail.contains(word), "{finding:?}");
         };
         let filled = json!({"a": ["y", "x", "z"], "b": {"type": "string", "default": ""}, "c": 1});
-        check(
-            Some(kind(filled)),
-            true,
-            false,
-            "as this version knows them",
-        );
+        check(Some(kind(filled)), true, false, "are up to date");
         let old = kind(json!({"a": ["x", "y"]}));
-        check(Some(old), true, true, "one.maille.dev (old)");
+        check(Some(old), true, true, "one.maille.dev (outdated)");
         let old = kind(json!({"a": ["x"], "b": {"type": "string"}}));
-        check(Some(old), true, true, "one.maille.dev (old)");
-        check(None, false, false, "one.maille.dev (not there)");
+        check(Some(old), true, true, "one.maille.dev (outdated)");
+        check(None, false, false, "one.maille.dev (missing)");
     }
 }

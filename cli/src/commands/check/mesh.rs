@@ -7,6 +7,7 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{Finding, status};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
+use crate::printer::counted;
 
 /// This program's version.
 const OWN_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -44,14 +45,14 @@ fn administrator(credentials: &Credentials) -> Finding {
     Finding::new(
         "administrator-valid",
         !credentials.ends_soon(Timestamp::now()),
-        format!("your certificate is good until {end}"),
-        format!("your certificate ends on {end}; {RENEWAL}"),
+        format!("your admin certificate is valid until {end}"),
+        format!("your admin certificate expires on {end}; {RENEWAL}"),
     )
     .or_warning()
 }
 
 fn unanswered(name: &'static str, status: &tonic::Status) -> Finding {
-    Finding::failed(name, format!("no answer: {}", status.message()))
+    Finding::failed(name, format!("query failed: {}", status.message()))
 }
 
 async fn controllers(cluster: &Cluster) -> Vec<Finding> {
@@ -77,9 +78,9 @@ async fn controllers(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = vec![Finding::new(
         "controllers-answer",
         silent.is_empty(),
-        format!("{0} of {0} answer", answers.len()),
+        format!("{0} of {0} reachable", answers.len()),
         format!(
-            "{}; start them, or take them out of the endpoints file",
+            "{}; start these controllers, or remove them from the endpoints file",
             silent.join("; ")
         ),
     )];
@@ -93,8 +94,8 @@ async fn controllers(cluster: &Cluster) -> Vec<Finding> {
     findings.push(Finding::new(
         "one-leader",
         leaders.len() == 1 && !first.leader.is_empty(),
-        format!("{} leads", first.leader),
-        format!("the controllers name {leaders:?}; a quorum of voters must be up and reach each other on the peer port; where most have lost their disks for good, see docs/recovery.md"),
+        format!("{} is the leader", first.leader),
+        format!("no single leader: the controllers report {leaders:?}; a quorum of voters must be running and able to reach each other on the peer port; if a majority have permanently lost their data, see docs/guides/backup-and-restore.md"),
     ));
     let domains = answers
         .iter()
@@ -123,9 +124,9 @@ fn unsealed(answers: &[api::StatusResponse]) -> Finding {
     Finding::new(
         "keys-unsealed",
         unable.is_empty(),
-        "every controller can issue".to_string(),
+        "every controller can issue certificates".to_string(),
         format!(
-            "{} could not unwrap the root key; give them the key-encryption key of this cluster",
+            "{} cannot decrypt the root key; configure this cluster's key-encryption key there",
             unable.join(", ")
         ),
     )
@@ -153,8 +154,8 @@ fn clocks(skews: &[(String, i64)]) -> Finding {
     Finding::about(
         "clocks",
         &wrong.collect::<Vec<_>>(),
-        &format!("those of {} controllers agree with this machine's", skews.len()),
-        "away from this machine's clock; certificates need clocks that agree, so let a time service set them",
+        &format!("{} in sync with this machine", counted(skews.len(), "controller clock", "controller clocks")),
+        "the clock differs from this machine's; certificates require synchronized clocks, so enable time synchronization (NTP)",
     )
     .or_warning()
 }
@@ -162,9 +163,9 @@ fn clocks(skews: &[(String, i64)]) -> Finding {
 /// A rollout that nobody moves on is one that somebody has forgotten; one that is being moved on is no fault, but whoever looks should know.
 fn rollout(status: &api::StatusResponse) -> Finding {
     let detail = match &status.rollout {
-        None => "none".to_owned(),
+        None => "none in progress".to_owned(),
         Some(rollout) => format!(
-            "{} by {} is at {}%; see `maille rollout`, which can finish or abort it",
+            "rollout {} by {} is at {}%; use `maille rollout` to show, finish or abort it",
             rollout.id, rollout.author, rollout.share
         ),
     };
@@ -190,7 +191,7 @@ fn agreement(answers: &[api::StatusResponse]) -> Finding {
             by_index.keys().last().copied().unwrap_or_default()
         ),
         format!(
-            "controllers differ at mesh index {}; save a snapshot of each and report it",
+            "the controllers have different state at mesh index {}; save a snapshot from each and report this as a bug",
             split.unwrap_or_default()
         ),
     )
@@ -224,36 +225,36 @@ fn quorum(members: &[api::Member]) -> Vec<Finding> {
         Finding::new(
             "members-reachable",
             lost.is_empty(),
-            format!("{} members, {voters} voters", members.len()),
+            format!("{}, {}", counted(members.len(), "member", "members"), counted(voters, "voter", "voters")),
             format!(
-                "{} not reached by the leader; start it, or `maille members remove` it for good",
+                "the leader cannot reach {}; start the controller, or remove it permanently with `maille members remove`",
                 lost.join(", ")
             ),
         ),
         Finding::about(
             "members-current",
             &late,
-            "nobody lags",
-            "behind the leader; one that has just come catches up by itself, any other needs a faster disk, more CPU or a better network",
+            "no member is lagging",
+            "lagging behind the leader; a controller that just joined catches up on its own; otherwise it needs a faster disk, more CPU or a better network",
         ),
         Finding::new(
             "one-may-fail",
             voters >= VOTERS,
-            format!("{voters} controllers vote"),
-            format!("{voters} of {VOTERS} controllers vote: while one is away nothing changes in the mesh, and nobody gets a certificate; have three (`maille upgrade --set replicas=3 | kubectl apply -f -`, on hosts `maille token create --controller`)"),
+            format!("{voters} voters"),
+            format!("only {voters} of the recommended {VOTERS} voters: if one fails, the mesh cannot be changed and no certificates are issued; run three controllers (`maille upgrade --set replicas=3 | kubectl apply -f -`, or on hosts `maille token create --controller`)"),
         )
         .or_warning(),
         Finding::new(
             "one-version",
             versions.len() <= 1,
             versions.iter().copied().collect::<Vec<_>>().join(", "),
-            format!("{versions:?} run side by side; finish the upgrade"),
+            format!("the controllers run different versions {versions:?}; finish the upgrade"),
         ),
         Finding::new(
             "same-version-here",
             versions.contains(OWN_VERSION),
             OWN_VERSION.to_owned(),
-            format!("this program is {OWN_VERSION}, the controllers {versions:?}; use that of their version"),
+            format!("this CLI is version {OWN_VERSION}, but the controllers run {versions:?}; use a matching CLI"),
         )
         .or_warning(),
     ]
@@ -272,25 +273,25 @@ fn roots(authority: &api::AuthorityResponse, now: i64) -> Finding {
         .collect::<Vec<_>>();
     let is_followed = in_phase(api::RootPhase::Prepared).next().is_some();
     let remedy = match is_followed {
-        true => "`maille ca rotation` shows whom the next one waits for",
-        false => "`maille ca rotate` brings another one",
+        true => "`maille ca rotation` shows what the rotation is waiting for",
+        false => "rotate it with `maille ca rotate`",
     };
     let change = match is_followed || in_phase(api::RootPhase::Retiring).next().is_some() {
-        true => "; they change, and `maille ca rotation` shows how far that is",
+        true => "; a rotation is in progress, see `maille ca rotation`",
         false => "",
     };
     Finding::new(
         "roots-valid",
         ending.is_empty() && !authority.roots.is_empty(),
         format!(
-            "{} roots, {} certificates issued{change}",
-            authority.roots.len(),
-            authority.issued
+            "{}, {} issued{change}",
+            counted(authority.roots.len(), "root", "roots"),
+            counted(authority.issued, "certificate", "certificates")
         ),
         if authority.roots.is_empty() {
-            "there is no root yet".to_string()
+            "the mesh has no root CA yet".to_string()
         } else {
-            format!("{} ends within 30 days; {remedy}", ending.join(", "))
+            format!("{} expires within 30 days; {remedy}", ending.join(", "))
         },
     )
 }
@@ -318,11 +319,11 @@ fn judge(answer: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding>
     let end = |proxy: &api::Proxy| proxy.certificate_not_after;
     let unconnected = match answer.silent_controllers.join(", ") {
         none if none.is_empty() => {
-            "registered, and no stream; start it, or see in its log why it reaches no controller"
+            "registered but not connected; start it, or check its log for why it cannot reach a controller"
                 .to_owned()
         }
         silent => format!(
-            "registered, and no stream at a controller that answers; {silent} did not, and it may be connected there: see to that first"
+            "registered but not connected to a reachable controller; it may be connected to {silent}, which did not respond; fix that first"
         ),
     };
     vec![
@@ -330,8 +331,8 @@ fn judge(answer: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding>
             "proxies-connected",
             &described(&|proxy| proxy.controller.is_empty(), &name),
             &format!(
-                "{} clients, every registered workload among them",
-                proxies.len()
+                "{}; every registered workload is connected",
+                counted(proxies.len(), "proxy", "proxies")
             ),
             &unconnected,
         ),
@@ -341,31 +342,31 @@ fn judge(answer: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding>
                 &|proxy| proxy.behind_seconds > BEHIND_LIMIT_SECONDS && proxy.last_nack.is_empty(),
                 &|proxy| format!("{} for {} s", name(proxy), proxy.behind_seconds),
             ),
-            "nobody is behind",
-            "it takes nothing in; look at its process, or start it again",
+            "no proxy is lagging",
+            "not acknowledging updates; check its process, or restart it",
         ),
         Finding::about(
             "proxies-accept",
             &described(&|proxy| !proxy.last_nack.is_empty(), &|proxy| {
-                format!("{} refused {}", name(proxy), proxy.last_nack)
+                format!("{} rejected {}", name(proxy), proxy.last_nack)
             }),
-            "nothing was refused",
-            "what it had stays in force there; mend the object that it names, or take the change back",
+            "no proxy rejected an update",
+            "the proxy keeps its previous configuration; fix the object named in the error, or revert the change",
         ),
         Finding::about(
             "proxies-read",
             &described(&|proxy| proxy.older_level != 0, &|proxy| {
                 format!("{} at feature level {}", name(proxy), proxy.older_level)
             }),
-            "everybody reads what the mesh can say",
-            "it is older than the controllers and told everything in its own words, so what came later has no effect there; start the workload again with this version's sidecar",
+            "all proxies support the current feature level",
+            "the proxy is older than the controllers and receives configuration for its own feature level, so newer features have no effect on it; restart the workload with the current sidecar version",
         )
         .or_warning(),
         Finding::about(
             "certificates-valid",
             &described(&|proxy| end(proxy) != 0 && end(proxy) <= now, &name),
-            "no certificate has ended",
-            "its certificate has ended; it is renewed once it reaches a controller, for as long as their `renewExpiredFor` says, and after that give it a new join token (`maille token create`)",
+            "no certificate has expired",
+            "the certificate has expired; it is renewed when the proxy reaches a controller within the controllers' `renewExpiredFor` period; after that, give the workload a new join token (`maille token create`)",
         ),
         Finding::about(
             "certificates-renew",
@@ -373,8 +374,8 @@ fn judge(answer: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding>
                 &|proxy| end(proxy) > now && end(proxy) < late,
                 &name,
             ),
-            "no certificate is about to end",
-            "its certificate ends within the hour and was not renewed; see its log for why",
+            "no certificate is about to expire",
+            "the certificate expires within the hour and has not been renewed; check the proxy's log",
         ),
     ]
 }
@@ -473,11 +474,21 @@ mod tests {
             assert!(found.detail.contains(words), "{found:?}");
         };
         let all = [member("c1", 0), member("c2", 1_000), member("c3", 1_001)];
-        let slow = "c3 (1001 entries): behind";
+        let slow = "c3 (1001 entries): lagging";
         check(&all, "members-current", (false, false), slow);
-        check(&all[..2], "members-current", (true, false), "nobody lags");
-        check(&all, "one-may-fail", (true, false), "3 controllers vote");
-        check(&all[..2], "one-may-fail", (true, true), "2 of 3");
+        check(
+            &all[..2],
+            "members-current",
+            (true, false),
+            "no member is lagging",
+        );
+        check(&all, "one-may-fail", (true, false), "3 voters");
+        check(
+            &all[..2],
+            "one-may-fail",
+            (true, true),
+            "2 of the recommended 3",
+        );
     }
 
     #[test]
@@ -520,7 +531,7 @@ mod tests {
         check(
             &|one| one.behind_seconds = 31,
             "proxies-current",
-            &["for 31 s", "look at its process"],
+            &["for 31 s", "check its process"],
         );
         let refuse = |one: &mut api::Proxy| {
             one.last_nack = "RDS: no such thing".to_owned();
@@ -529,7 +540,7 @@ mod tests {
         check(
             &refuse,
             "proxies-accept",
-            &["RDS: no such thing", "mend the object"],
+            &["RDS: no such thing", "fix the object"],
         );
         check(
             &|one| one.certificate_not_after = NOW,
@@ -564,7 +575,7 @@ mod tests {
         answer.silent_controllers = vec!["c2".to_owned()];
         let detail = &judge(&answer, DAY, 0)[0].detail;
         assert!(
-            detail.contains("c2 did not") && !detail.contains("start it"),
+            detail.contains("c2, which did not") && !detail.contains("start it"),
             "{detail}"
         );
     }

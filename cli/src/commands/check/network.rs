@@ -48,8 +48,8 @@ pub(super) fn closed(policies: &[Value], meshed: &[&Value]) -> Finding {
     Finding::about(
         "mesh-port-open",
         &wrong.collect::<Vec<_>>(),
-        "no NetworkPolicy stands between sidecars",
-        "a NetworkPolicy closes the port; let meshed pods reach each other at TCP 4743, and the controllers at TCP 4700",
+        "no NetworkPolicy blocks traffic between sidecars",
+        "a NetworkPolicy blocks this port; allow meshed pods to reach each other on TCP 4743 and the controllers on TCP 4700",
     )
 }
 
@@ -65,8 +65,8 @@ pub(super) fn closing(policies: &[Value], pods: &[&Value]) -> Finding {
     Finding::about(
         "network-policies",
         &wrong,
-        "none would stand between sidecars",
-        "sidecars call each other at a port of their own, which these NetworkPolicies close; before pods there get sidecars, let them reach each other at TCP 4743, and the controllers at TCP 4700",
+        "no NetworkPolicy would block traffic between sidecars",
+        "these NetworkPolicies block ports that sidecars need; before you inject sidecars, allow the pods to reach each other on TCP 4743 and the controllers on TCP 4700",
     )
     .or_warning()
 }

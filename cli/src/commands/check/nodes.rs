@@ -52,8 +52,8 @@ fn judge(nodes: &[Value], plugins: &[Value], planned: &Value) -> Finding {
     let finding = Finding::about(
         "nodes-redirect",
         &missing.map(str::to_owned).collect::<Vec<_>>(),
-        "every node redirects the traffic of its pods",
-        "no plugin is ready there that redirects, and without it no new pod with a sidecar starts; `kubectl get pods -A -o wide -l app.kubernetes.io/name=maille-cni` shows how it is, `maille install-cni | kubectl apply -f -` with your values brings it (docs/cni.md)",
+        "every node runs the CNI plugin",
+        "the CNI plugin is not ready on these nodes, so new pods with sidecars cannot start there; check it with `kubectl get pods -A -o wide -l app.kubernetes.io/name=maille-cni`, or install it with `maille install-cni | kubectl apply -f -` and your values (see docs/guides/cni.md)",
     );
     match redirecting.is_empty() {
         true => finding,

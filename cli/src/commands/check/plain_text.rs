@@ -75,7 +75,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
         let pod = kubernetes.get(&pod).await?.unwrap_or_default();
         if !is_skipped(&pod, port) {
             refused.push(format!(
-                "{}/{} (port {port} of its pods, called {})",
+                "{}/{} (pod port {port}, called {})",
                 call.namespace, call.service, call.caller
             ));
         }
@@ -87,8 +87,8 @@ fn judge(refused: &[String]) -> Finding {
     Finding::about(
         "plain-text-taken",
         refused,
-        "no pod refuses the API server, or whoever calls from outside of the cluster",
-        "strict mode refuses these callers, which have no sidecar, even where they speak TLS of their own; write an override for that port into `spec.mtls.overrides` of the MeshSettings, `{namespace: NAMESPACE, ports: [PORT], mode: Permissive}` (docs/how-to.md)",
+        "strict mTLS does not block the API server or clients outside the cluster",
+        "strict mTLS rejects these clients because they have no sidecar, even if they use their own TLS; add an override for the port to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], mode: Permissive}` (see docs/guides/strict-mtls.md)",
     )
     .or_warning()
 }
@@ -101,8 +101,8 @@ async fn shown(cluster: &Cluster, kind: &str) -> Outcome<Vec<api::Object>> {
         ..api::GetRequest::default()
     };
     let answer = get::ask(&request, cluster).await;
-    let answer =
-        answer.map_err(|status| Failure::from_status(&format!("get {kind}"), &status, &[]))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status(&format!("cannot get {kind}"), &status, &[]))?;
     Ok(answer.objects)
 }
 
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn who_refuses_is_named_with_the_way_out() {
         assert!(!judge(&[]).warning);
-        let finding = judge(&["shop/web (port 8443 of its pods, called from outside)".to_owned()]);
+        let finding = judge(&["shop/web (pod port 8443, called from outside)".to_owned()]);
         assert!(finding.passed && finding.warning, "{finding:?}");
         assert!(finding.detail.contains("mode: Permissive"), "{finding:?}");
     }

@@ -10,6 +10,7 @@ use crate::commands::pod::{can_have_sidecar, is_injected, name, stays};
 use crate::failure::Outcome;
 use crate::inject::MARK;
 use crate::kubernetes::Kubernetes;
+use crate::printer::counted;
 
 /// Linkerd's mark, which counts after ours where the injector understands it.
 const LINKERDS_MARK: &str = "linkerd.io/inject";
@@ -90,7 +91,7 @@ fn absent(only: &str, namespaces: &[Value]) -> Option<Finding> {
     }
     let near = nearest(only, &names).map(|near| format!("; did you mean `{near}`?"));
     let near = near.unwrap_or_default();
-    let detail = format!("there is no namespace {only}{near}");
+    let detail = format!("namespace {only} not found{near}");
     Some(Finding::failed("pods-injected", detail))
 }
 
@@ -122,8 +123,8 @@ async fn understood<'a>(
     Ok(Finding::about(
         "namespaces-understood",
         &wrong.into_iter().flatten().collect::<Vec<_>>(),
-        "what namespaces say of their sidecars makes sense",
-        "their pods are refused, or get no sidecar; `kubectl annotate` and `kubectl label` correct it",
+        "the injection annotations and labels on namespaces are valid",
+        "pods in these namespaces are rejected or get no sidecar; fix this with `kubectl annotate` or `kubectl label`",
     ))
 }
 
@@ -164,8 +165,8 @@ fn missing(namespaces: &[Value], pods: &[Value], marks: &[&str]) -> Finding {
     Finding::about(
         "pods-injected",
         &names(wrong),
-        "every pod that is to have a sidecar has one",
-        "marked for a sidecar, and without one; start them anew (`kubectl rollout restart`), and see their events for why the injector left them as they are",
+        "every pod with injection enabled has a sidecar",
+        "injection is enabled, but the pod has no sidecar; restart it (`kubectl rollout restart`), and check its events for why the injector skipped it",
     )
 }
 
@@ -184,8 +185,8 @@ fn unready(meshed: &[&Value]) -> Finding {
     Finding::about(
         "sidecars-ready",
         &names(wrong.copied()),
-        &format!("{} pods with sidecars", meshed.len()),
-        "the sidecar is not ready; `kubectl logs POD -c maille-proxy` says what it waits for",
+        &format!("{} with sidecars", counted(meshed.len(), "pod", "pods")),
+        "the sidecar is not ready; `kubectl logs POD -c maille-proxy` shows what it is waiting for",
     )
 }
 
@@ -216,11 +217,11 @@ fn outdated(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
         .iter()
         .filter(|pod| !image.is_empty() && is_other(pod));
     let remedy =
-        format!("another sidecar than {image}; start them anew (`kubectl rollout restart`)");
+        format!("the sidecar image is not {image}; restart these pods (`kubectl rollout restart`)");
     Finding::about(
         "sidecars-current",
         &names(wrong.copied()),
-        "every sidecar is of the present version",
+        "every sidecar runs the current version",
         &remedy,
     )
     .or_warning()
@@ -248,9 +249,9 @@ mod tests {
         let namespaces = ["bank", "shop"].map(|name| json!({"metadata": {"name": name}}));
         assert!(absent("shop", &namespaces).is_none());
         let told = |only: &str| absent(only, &namespaces).map(|finding| finding.detail);
-        let near = "there is no namespace shpo; did you mean `shop`?";
+        let near = "namespace shpo not found; did you mean `shop`?";
         assert_eq!(told("shpo").as_deref(), Some(near));
-        assert_eq!(told("x").as_deref(), Some("there is no namespace x"));
+        assert_eq!(told("x").as_deref(), Some("namespace x not found"));
     }
 
     #[test]
@@ -320,7 +321,7 @@ mod tests {
         assert!(
             finding
                 .detail
-                .starts_with("shop/a: another sidecar than x:2")
+                .starts_with("shop/a: the sidecar image is not x:2")
         );
         assert!(!outdated(&[&old], &[], "x:1").warning);
         old["spec"]["initContainers"][0]["image"] = json!("x:1@sha256:0a");

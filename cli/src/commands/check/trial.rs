@@ -29,24 +29,24 @@ fn judge(namespace: &str, refusals: &[String]) -> Finding {
     let (what, remedy) = match refusals.len() {
         0 => ("", ""),
         1 => (
-            "no pod whose init container redirects its traffic",
-            "let nodes redirect (docs/cni.md), or allow NET_ADMIN and NET_RAW there (docs/install.md has the way of some platforms)",
+            "pods with an init container that redirects traffic",
+            "install the CNI plugin (docs/guides/cni.md), or allow NET_ADMIN and NET_RAW in this namespace (see docs/guides/install-kubernetes.md for specific platforms)",
         ),
         ADDED => (
-            "no pod with a sidecar",
-            "what is missing may be a setting for all sidecars (`injector.defaults`, docs/injection.md); else except Maille's images from that rule",
+            "pods with a sidecar",
+            "set the missing field for all sidecars in `injector.defaults` (docs/guides/sidecar-injection.md) if possible, or exempt Maille's images from the rule",
         ),
         _ => (
-            "not even a pod without a sidecar, so nothing is known of those with one",
-            "try another namespace, by a context of the kubeconfig that names it",
+            "even a pod without a sidecar, so sidecars could not be tested",
+            "try another namespace, using a kubeconfig context that selects it",
         ),
     };
     let why = refusals.last().map(String::as_str).unwrap_or_default();
     Finding::new(
         "sidecars-allowed",
         refusals.is_empty(),
-        format!("{namespace} takes pods with sidecars"),
-        format!("{namespace} takes {what}: {why}; {remedy}"),
+        format!("namespace {namespace} admits pods with sidecars"),
+        format!("namespace {namespace} rejects {what}: {why}; {remedy}"),
     )
     .or_warning()
 }
@@ -99,10 +99,18 @@ mod tests {
             assert!(finding.passed, "{finding:?}");
             assert!(finding.detail.contains(words), "{finding:?}");
         };
-        check(&[], true, "shop takes pods with sidecars");
-        check(&["no NET_ADMIN"], false, "no NET_ADMIN; let nodes redirect");
-        check(&["a", "no limits"], false, "no limits; what is missing");
-        check(&["a", "b", "no pods here"], false, "not even a pod");
+        check(&[], true, "shop admits pods with sidecars");
+        check(
+            &["no NET_ADMIN"],
+            false,
+            "no NET_ADMIN; install the CNI plugin",
+        );
+        check(
+            &["a", "no limits"],
+            false,
+            "no limits; set the missing field",
+        );
+        check(&["a", "b", "no pods here"], false, "rejects even a pod");
     }
 
     #[test]

@@ -19,10 +19,10 @@ fn compare(installed: &str, own: &str) -> Outcome {
     match (order(installed), order(own)) {
         (Some(there), Some(here)) if there > here => {
             let message = format!(
-                "the cluster has Maille {installed}, and this program would take it back to {own}"
+                "the cluster runs Maille {installed}, and this CLI would downgrade it to {own}"
             );
             Err(Failure::new(Exit::Refused, message).next(format!(
-                "use `maille` {installed}, or --force where a rollback is meant; docs/install.md says what comes of one"
+                "use `maille` {installed}, or pass --force to roll back; see docs/guides/upgrade.md for the effects of a rollback"
             )))
         }
         _ => Ok(()),

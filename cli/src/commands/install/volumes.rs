@@ -21,20 +21,20 @@ fn compare(there: &Value, wanted: &Value) -> Outcome {
         return Ok(());
     }
     let told = |volume: Option<Volume<'_>>| match volume {
-        None => "none of their own".to_owned(),
+        None => "no volume claim template".to_owned(),
         Some(Volume { size, class: None }) => size.to_owned(),
         Some(Volume {
             size,
             class: Some(class),
-        }) => format!("{size} of the class `{class}`"),
+        }) => format!("{size} of class `{class}`"),
     };
     let message = format!(
-        "Kubernetes does not change the controllers' volumes: they were made as {}, and these values say {}",
+        "Kubernetes cannot change the controllers' volumes: the StatefulSet has {}, but the new values specify {}",
         told(there),
         told(wanted)
     );
     Err(Failure::new(Exit::Refused, message)
-        .next("set `storage` as it was, by --set; docs/install.md says how volumes grow"))
+        .next("use --set to restore the previous `storage` values; to expand the volumes, see docs/guides/install-kubernetes.md"))
 }
 
 /// What each controller gets.
@@ -96,10 +96,10 @@ mod tests {
         for (storage, words) in [
             (
                 json!({"size": "5Gi", "class": "fast"}),
-                "2Gi of the class `fast`, and these values say 5Gi of the class `fast`",
+                "2Gi of class `fast`, but the new values specify 5Gi of class `fast`",
             ),
-            (json!({}), "these values say 2Gi\n"),
-            (json!({"memory": true}), "say none of their own"),
+            (json!({}), "the new values specify 2Gi\n"),
+            (json!({"memory": true}), "specify no volume claim template"),
         ] {
             let refused = compare(&there, &set(storage)).unwrap_err().to_string();
             assert!(refused.contains(words), "{refused}");

@@ -145,7 +145,7 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
     };
     assert_eq!(
         remarks(&answer),
-        ["nobody has reported anything within 60 s"]
+        ["no proxy reported traffic in the last 60 s"]
     );
     answer.reporters = vec![
         reporter("shop/a", "maille-proxy", true),
@@ -160,9 +160,9 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
         remarks(&answer),
         [
             "the last 60 s, as reported by 1 envoy, 2 maille-proxy",
-            "connected, but without a report: shop/m0 (gRPC), shop/m1 (gRPC), shop/m2 (gRPC), shop/m3 (gRPC), shop/m4 (gRPC) and 2 more",
-            "c2 does not answer: what was reported to it is missing",
-            "c1 had no room for all that was reported to it: something is missing",
+            "connected, but not reporting: shop/m0 (gRPC), shop/m1 (gRPC), shop/m2 (gRPC), shop/m3 (gRPC), shop/m4 (gRPC) and 2 more",
+            "c2 did not respond: the traffic reported to it is missing",
+            "c1 reached its limit for traffic reports: some traffic is missing",
         ]
     );
 }
