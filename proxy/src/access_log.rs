@@ -1,4 +1,4 @@
-//! The access log: one line on standard output for each request and each opaque connection that came in. `docs/access-log.md` has the
+//! The access log: one line on standard output for each request and each opaque connection that came in. `docs/reference/access-log.md` has the
 //! fields; an Envoy's lines are made of the same ones by the control plane.
 //!
 //! Whoever serves a request puts its finished line into a queue and goes on. One thread, which there is from the first line on, writes what has

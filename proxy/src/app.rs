@@ -32,7 +32,7 @@ const BLOCKING_THREADS: usize = 16;
 /// error is a reason not to go on.
 pub fn run_sidecar(hosted: Hosted, kept: Kept) -> anyhow::Result<()> {
     let first = hosted.workloads().first();
-    let first = first.context("no workload is named")?.clone();
+    let first = first.context("no workload is configured")?.clone();
     let workloads = hosted.workloads().len();
     run(&first, workloads, async |log| {
         sidecar::serve(hosted, kept, log).await
@@ -53,7 +53,7 @@ fn run(
     serve: impl AsyncFnOnce(LogLevel) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     check_redirection(config)?;
-    let log = telemetry::start(&config.log, config.log_format).context("the log")?;
+    let log = telemetry::start(&config.log, config.log_format).context("cannot set up logging")?;
     raise_open_files();
     leave_no_core();
     // One thread serves everything: a sidecar mostly gets one core. Further workers have runtimes of their own.
@@ -85,7 +85,7 @@ fn raise_open_files() {
         maximum: now.maximum,
     };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::warn!(%error, limit = ?now.current, "cannot raise the limit of open files");
+        tracing::warn!(%error, limit = ?now.current, "cannot raise the open file limit");
     }
 }
 
@@ -97,7 +97,7 @@ fn leave_no_core() {
         maximum: Some(1),
     };
     if let Err(error) = setrlimit(Resource::Core, limit) {
-        tracing::warn!(%error, "a core of this process would hold its key, and cannot be forbidden");
+        tracing::warn!(%error, "cannot disable core dumps; a core dump would contain the private key");
     }
 }
 
@@ -109,8 +109,7 @@ fn check_redirection(config: &Config) -> anyhow::Result<()> {
         || net::is_redirected(own, &config.virtual_ranges);
     ensure!(
         is_fine,
-        "the traffic here is not redirected to the sidecar: this pod's node had no plugin for it when the pod was made. See that the DaemonSet \
-         maille-cni is ready there, and delete the pod: only a new one is redirected, to start this one again does not help"
+        "this pod's traffic is not redirected to the sidecar: the CNI plugin was not installed on the node when the pod was created. Check that the maille-cni DaemonSet is ready on the node, then delete the pod. Only a new pod is redirected; restarting the container does not help"
     );
     Ok(())
 }

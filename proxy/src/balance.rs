@@ -195,7 +195,7 @@ impl<T> Balancer<T> {
             tracing::info!(
                 cluster = &*state.cluster.name,
                 endpoint = %endpoint.endpoint.address,
-                "ejected after failures"
+                "ejected endpoint after failures (outlier detection)"
             );
         }
     }

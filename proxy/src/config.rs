@@ -114,7 +114,7 @@ impl Serialize for JoinToken {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(1))?;
         match self {
-            Self::Inline(_) => map.serialize_entry("joinToken", "(given, not shown)")?,
+            Self::Inline(_) => map.serialize_entry("joinToken", "(redacted)")?,
             Self::File(path) => map.serialize_entry("joinTokenFile", path)?,
         }
         map.end()
@@ -176,7 +176,7 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     if several {
         hosted::check_joining(&fields, &controllers, join_token.as_ref());
     } else if pod.is_none() && controllers.is_empty() && join_token.is_none() {
-        let text = "is missing; name controllers, or give a joinToken that does";
+        let text = "is missing; list the controllers, or provide a join token that contains them";
         fields.problem("controllers", text);
     }
     let data_directory: Option<PathBuf> = fields.text("dataDir");
@@ -206,7 +206,7 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     let log_format = fields.text("logFormat").unwrap_or_default();
     let probes = probes::read(&mut fields);
     if several && fields.has("agent") {
-        let text = "stands beside one workload; take it out, or name one workload";
+        let text = "requires a single workload; remove agent, or use workload instead of workloads";
         fields.problem("agent", text);
     }
     let agent = Agent::read(
@@ -267,7 +267,10 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
 fn names_several(fields: &Fields<'_>) -> bool {
     let several = fields.has("workloads");
     match (several, fields.has("workload")) {
-        (true, true) => fields.problem("workloads", "cannot stand beside workload; keep one"),
+        (true, true) => fields.problem(
+            "workloads",
+            "cannot be combined with workload; remove one of them",
+        ),
         (false, false) => fields.problem("workload", "is missing"),
         _ => {}
     }
@@ -298,7 +301,10 @@ fn read_log(fields: &mut Fields<'_>) -> String {
 fn read_controllers(fields: &mut Fields<'_>) -> Vec<HostPort> {
     let controllers: Vec<HostPort> = fields.texts("controllers").unwrap_or_default();
     if controllers.len() > CONTROLLERS {
-        fields.problem("controllers", format!("at most {CONTROLLERS} may be named"));
+        fields.problem(
+            "controllers",
+            format!("must have at most {CONTROLLERS} entries"),
+        );
     }
     controllers
 }
@@ -307,7 +313,10 @@ fn read_join_token(fields: &mut Fields<'_>) -> Option<JoinToken> {
     let inline: Option<String> = fields.text("joinToken");
     let file: Option<PathBuf> = fields.text("joinTokenFile");
     if inline.is_some() && file.is_some() {
-        fields.problem("joinToken", "cannot stand beside joinTokenFile; keep one");
+        fields.problem(
+            "joinToken",
+            "cannot be combined with joinTokenFile; remove one of them",
+        );
     }
     inline.map(JoinToken::Inline).or(file.map(JoinToken::File))
 }
@@ -341,7 +350,7 @@ impl FromStr for Resolver {
         text.parse()
             .or_else(|_| text.parse().map(plain))
             .map(Self)
-            .map_err(|_| "must be an address, or address:port")
+            .map_err(|_| "must be an IP address, or address:port")
     }
 }
 
@@ -359,17 +368,20 @@ fn check_relations(
     redirection: Redirection,
 ) {
     if redirection == Redirection::Required && workload.addresses.is_empty() {
-        let text = "is missing; redirection: required looks at the families of these";
+        let text = "is missing; redirection: required needs the addresses to know which IP families to check";
         fields.problem(&format!("{path}.addresses"), text);
     }
     if listen.mesh.is_empty() && !workload.ports.is_empty() {
-        let text = format!("must not be empty while {path}.ports names ports to serve");
+        let text = format!("must not be empty when {path}.ports is set");
         fields.problem("listen.mesh", text);
     }
     for port in &workload.ports {
         let own = |bind: &&Bind| Some(bind.address) == port.application;
         if let Some(bind) = listen.mesh.iter().find(own) {
-            let text = format!("application {} is the proxy itself", bind.address);
+            let text = format!(
+                "application {} is the proxy's own listen address",
+                bind.address
+            );
             fields.problem(&format!("{path}.ports"), text);
         }
     }

@@ -44,7 +44,7 @@ impl Counters {
     fn new(metrics: &Metrics) -> Self {
         let counters = Self::default();
         metrics.register(|registry| {
-            let help = "DNS questions by what became of them";
+            let help = "DNS queries, by outcome";
             registry.register("dns_questions", help, counters.questions.clone());
         });
         counters

@@ -36,7 +36,7 @@ pub enum FileError {
         source: io::Error,
     },
     /// The bytes are not what was written.
-    #[error("{path} is damaged ({what}); it is not used")]
+    #[error("{path} is corrupt ({what}); ignoring it")]
     Damaged {
         /// Which file.
         path: PathBuf,
@@ -44,7 +44,7 @@ pub enum FileError {
         what: &'static str,
     },
     /// Another version of the proxy wrote it.
-    #[error("{path} has format {found}, this version reads {known}; it is not used")]
+    #[error("{path} has format version {found}, but this proxy reads version {known}; ignoring it")]
     Version {
         /// Which file.
         path: PathBuf,
@@ -55,7 +55,7 @@ pub enum FileError {
     },
     /// Others could read what is in the directory.
     #[error(
-        "{path} belongs to user {owner} and this process is user {user}; name another dataDir or change its owner"
+        "{path} is owned by user {owner}, but this process runs as user {user}; change its owner or set another dataDir"
     )]
     Owner {
         /// Which directory.
@@ -82,8 +82,8 @@ pub fn private_directory(path: &Path) -> Result<(), FileError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(failed("make the directory", path))?;
-    let found = fs::metadata(path).map_err(failed("look at", path))?;
+        .map_err(failed("create directory", path))?;
+    let found = fs::metadata(path).map_err(failed("stat", path))?;
     let user = rustix::process::geteuid().as_raw();
     if found.uid() != user {
         return Err(FileError::Owner {
@@ -94,7 +94,7 @@ pub fn private_directory(path: &Path) -> Result<(), FileError> {
     }
     if found.mode() & 0o077 != 0 {
         let private = Permissions::from_mode(0o700);
-        fs::set_permissions(path, private).map_err(failed("close to others", path))?;
+        fs::set_permissions(path, private).map_err(failed("restrict permissions of", path))?;
     }
     Ok(())
 }
@@ -112,10 +112,10 @@ pub fn write(path: &Path, format: Format, body: &[u8]) -> Result<(), FileError> 
     let fresh = path.with_extension("new");
     let mut options = File::options();
     options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&fresh).map_err(failed("make", &fresh))?;
+    let mut file = options.open(&fresh).map_err(failed("create", &fresh))?;
     file.write_all(&bytes).map_err(failed("write", &fresh))?;
     file.sync_all().map_err(failed("sync", &fresh))?;
-    fs::rename(&fresh, path).map_err(failed("put in place", path))?;
+    fs::rename(&fresh, path).map_err(failed("replace", path))?;
     sync_directory(path)
 }
 
@@ -157,12 +157,12 @@ fn body(path: &Path, format: Format, mut bytes: Vec<u8>) -> Result<Vec<u8>, File
     };
     let split = bytes.len().checked_sub(CHECKSUM);
     let split = split.filter(|split| *split >= HEADER);
-    let split = split.ok_or_else(|| damaged("it is cut"))?;
+    let split = split.ok_or_else(|| damaged("truncated"))?;
     if bytes[..8] != format.magic {
-        return Err(damaged("it is another kind of file"));
+        return Err(damaged("wrong file type"));
     }
     if bytes[split..] != crc32c::crc32c(&bytes[..split]).to_be_bytes() {
-        return Err(damaged("its checksum does not fit"));
+        return Err(damaged("checksum mismatch"));
     }
     let mut version = [0; 4];
     version.copy_from_slice(&bytes[8..12]);
@@ -175,7 +175,7 @@ fn body(path: &Path, format: Format, mut bytes: Vec<u8>) -> Result<Vec<u8>, File
         });
     }
     if bytes[12..HEADER] != ((split - HEADER) as u64).to_be_bytes() {
-        return Err(damaged("its length does not fit"));
+        return Err(damaged("length mismatch"));
     }
     bytes.truncate(split);
     bytes.drain(..HEADER);
@@ -243,6 +243,6 @@ mod tests {
         };
         write(&path, next, b"later").unwrap();
         let refused = read(&path, FORMAT).unwrap_err().to_string();
-        assert!(refused.contains("has format 2, this version reads 1"));
+        assert!(refused.contains("has format version 2, but this proxy reads version 1"));
     }
 }

@@ -124,9 +124,9 @@ async fn check(
         };
         if let Some(now) = damping.note(found.is_ok()) {
             match found {
-                Ok(()) => info!(port = port.port, "the application serves"),
+                Ok(()) => info!(port = port.port, "application is healthy"),
                 Err(error) => {
-                    warn!(port = port.port, ?places, %error, "the application does not serve");
+                    warn!(port = port.port, ?places, %error, "application is unhealthy");
                 }
             }
             health.send_modify(|all| {

@@ -128,7 +128,7 @@ impl Inbound {
         match Way::of(&stream, &self.settings.own) {
             Ok(Way::Mesh(ends)) => mesh::serve(self, stream, ends).await,
             Ok(Way::Redirected(original)) => self.serve_redirected(stream, original).await,
-            Err(error) => tracing::debug!(%error, "a connection was gone before it was looked at"),
+            Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
 

@@ -20,7 +20,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// The configuration cannot be used.
 const EXIT_CONFIG: u8 = 2;
 
-/// The sidecar of the Maille service mesh.
+/// The sidecar proxy of the Maille service mesh.
 #[derive(Debug, Parser)]
 #[command(name = "maille-proxy", version)]
 struct Arguments {
@@ -30,41 +30,52 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs until SIGTERM or SIGINT, then drains and ends; a second signal ends at once.
+    /// Run the sidecar proxy.
+    ///
+    /// On SIGTERM or SIGINT, the proxy drains its connections and exits. A second signal makes it
+    /// exit immediately.
     Run(Settings),
-    /// Stands beside an Envoy or a gRPC program instead of taking its connections: serves its certificate and passes its calls
-    /// on to the control plane, on the Unix socket agent.socket and at agent.port. Runs until SIGTERM or SIGINT; a second signal
-    /// ends at once.
+    /// Run the agent for an Envoy or a proxyless gRPC application.
+    ///
+    /// The agent does not proxy application traffic. It provides the workload's certificate and
+    /// relays xDS requests to the control plane. It listens on the Unix socket agent.socket and on
+    /// agent.port, both set in the configuration. It runs until SIGTERM or SIGINT. A second signal
+    /// makes it exit immediately.
     Agent {
         #[command(flatten)]
         settings: Settings,
-        /// Where an Envoy has its administration: /metrics shows what it has counted.
+        /// Address of Envoy's admin interface, whose statistics the agent exports at /metrics.
         #[arg(long, default_value = "127.0.0.1:4792", value_name = "ADDRESS")]
         envoy_admin: SocketAddr,
     },
-    /// Reads a configuration and prints what it comes to, or everything that is wrong with it (exit code 2).
+    /// Validate a configuration and print it with defaults applied.
+    ///
+    /// If the configuration is invalid, prints all errors and exits with code 2.
     CheckConfig(Settings),
-    /// Returns once the sidecar of this host is ready. When the time is up it says what that still waits for (exit code 1).
+    /// Wait until the local sidecar is ready.
+    ///
+    /// On timeout, prints what the sidecar is still waiting for and exits with code 1.
     Await {
-        /// How long to wait: 500ms, 5s, 2m.
+        /// How long to wait, for example 500ms, 5s or 2m.
         #[arg(long, value_name = "TIME", default_value = "2m", value_parser = config::duration)]
         timeout: Duration,
-        /// Where the sidecar serves /ready.
+        /// Address of the sidecar's /ready endpoint.
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:4791")]
         address: SocketAddr,
     },
-    /// Prints the version.
+    /// Print the version.
     Version,
 }
 
-/// Where the configuration stands.
+/// The source of the configuration.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Settings {
-    /// The configuration (YAML).
+    /// Path of the YAML configuration file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The configuration itself (YAML) instead of a file. Everybody on the host can read it: no join token belongs here.
+    /// YAML configuration as a string, instead of a file. Do not include a join token: every user
+    /// on the host can read the command line.
     #[arg(long, value_name = "TEXT")]
     inline: Option<String>,
 }
@@ -82,7 +93,7 @@ impl fmt::Display for Settings {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.config {
             Some(path) => write!(out, "{}", path.display()),
-            None => out.write_str("the configuration in --inline"),
+            None => out.write_str("--inline"),
         }
     }
 }
@@ -127,7 +138,7 @@ fn with_config<T>(
     match settings.read().and_then(take) {
         Ok(config) => act(config),
         Err(invalid) => {
-            let text = format!("maille-proxy: {settings} cannot be used:\n{invalid}\n");
+            let text = format!("maille-proxy: invalid configuration in {settings}:\n{invalid}\n");
             say(io::stderr(), text);
             ExitCode::from(EXIT_CONFIG)
         }

@@ -127,44 +127,46 @@ impl Metrics {
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
         let folded = Family::<OverflowLabels, Counter>::default();
-        let help = "Times that labels were folded into `other` because a family was full";
+        let help = "Times that label values were replaced by `other` because a metric reached its series limit";
         registry.register("series_folded", help, folded.clone());
         let mut make = Maker {
             registry: &mut registry,
             folded: &folded,
         };
         let families = Families {
-            requests: make.family("requests", "HTTP exchanges by status class"),
-            grpc: make.family("grpc_responses", "gRPC exchanges by status"),
+            requests: make.family("requests", "Completed HTTP requests, by status class"),
+            grpc: make.family("grpc_responses", "Completed gRPC requests, by gRPC status"),
             latency: make.family_of(
                 HISTOGRAMS,
                 "request_duration_seconds",
-                "Seconds from a request's head to the end of its response",
+                "Request duration in seconds, from the request headers to the end of the response",
             ),
             errors: make.family(
                 "errors",
-                "Exchanges and connections that the proxy itself ended",
+                "Requests and connections that the proxy itself failed or rejected, by reason",
             ),
             connections: make.family("connections", "Connections and opaque streams accepted"),
             open: make.family(
                 "connections_open",
-                "Connections and opaque streams open now",
+                "Connections and opaque streams that are currently open",
             ),
             read: make.family(
                 "read_bytes",
-                "Bytes read from the accepted side of opaque streams",
+                "Bytes read from the client side of opaque streams",
             ),
             written: make.family(
                 "written_bytes",
-                "Bytes written to the accepted side of opaque streams",
+                "Bytes written to the client side of opaque streams",
             ),
-            retries: make.family("retries", "Further tries of requests"),
-            mirrored: make.family("mirrored", "Copies of requests, and what became of them"),
-            ejections: make.family("ejections", "Endpoints left alone after failures"),
-            authorizations: make
-                .family("authorizations", "Decisions about connections and requests"),
+            retries: make.family("retries", "Request retries, by outcome"),
+            mirrored: make.family("mirrored", "Mirrored requests, by outcome"),
+            ejections: make.family("ejections", "Endpoints ejected by outlier detection"),
+            authorizations: make.family(
+                "authorizations",
+                "Authorization decisions for connections and requests",
+            ),
             handshakes: make.family("tls_handshakes", "TLS handshakes between proxies"),
-            detected: make.family("detected", "Protocols found by detection"),
+            detected: make.family("detected", "Results of protocol detection"),
             others: Mutex::new(Registry::with_prefix(PREFIX)),
             traffic: Mutex::new(registry),
         };

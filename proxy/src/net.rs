@@ -45,13 +45,13 @@ pub enum ConnectError {
         kind: io::ErrorKind,
     },
     /// It was there for a moment.
-    #[error("the connection was gone at once: {0}")]
+    #[error("the connection closed immediately: {0}")]
     Gone(io::ErrorKind),
     /// There was no address to try.
     #[error("there is no address to connect to")]
     Nowhere,
     /// Nobody answered in time.
-    #[error("no answer from {address} within {limit:?}")]
+    #[error("connecting to {address} timed out after {limit:?}")]
     TimedOut {
         /// Who was called.
         address: SocketAddr,
@@ -122,9 +122,9 @@ pub async fn accept_local(listener: &UnixListener) -> UnixStream {
 
 async fn not_accepted(error: io::Error) {
     if belongs_to_one_connection(&error) {
-        tracing::debug!(%error, "a connection was gone before it was accepted");
+        tracing::debug!(%error, "connection closed before it was accepted");
     } else {
-        tracing::warn!(%error, "cannot accept; raise the limit of open files if this goes on");
+        tracing::warn!(%error, "cannot accept connections; raise the open file limit if this continues");
         tokio::time::sleep(EXHAUSTED_PAUSE).await;
     }
 }
@@ -224,7 +224,7 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
 /// Ends the connection by a reset: the peer must not take what it got for a whole.
 pub fn reset(stream: TcpStream) {
     if let Err(error) = stream.set_zero_linger() {
-        tracing::debug!(%error, "a connection was gone before it could be reset");
+        tracing::debug!(%error, "connection closed before it could be reset");
     }
 }
 

@@ -86,7 +86,7 @@ impl Outbound {
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         match net::original_destination(&stream) {
             Ok(destination) => self.serve_to(stream, destination).await,
-            Err(error) => tracing::debug!(%error, "a connection was gone before it was looked at"),
+            Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
 
@@ -94,7 +94,7 @@ impl Outbound {
     async fn serve_to(self: Arc<Self>, stream: TcpStream, destination: SocketAddr) {
         if stream.local_addr().is_ok_and(|own| own == destination) {
             self.shared.metrics.error(Direction::Outbound, "", "loop");
-            tracing::warn!(%destination, "refused a connection to the proxy's own listener; only redirected connections have a destination");
+            tracing::warn!(%destination, "rejected a direct connection to the outbound listener, which accepts only redirected connections");
             return net::reset(stream);
         }
         let name = format!("out/{destination}");
@@ -164,7 +164,7 @@ impl Outbound {
     fn refuse(&self, stream: TcpStream, destination: &str, reason: &'static str) {
         self.shared.metrics.error(Direction::Outbound, "", reason);
         if self.is_news(destination) {
-            tracing::info!(destination, reason, "refused a connection");
+            tracing::info!(destination, reason, "rejected an outbound connection");
         }
         net::reset(stream);
     }
@@ -198,7 +198,7 @@ impl Outbound {
         match net::connect(destination, EGRESS_CONNECT_LIMIT).await {
             Ok(upstream) => opaque::pass(&self.shared, stream, upstream).await,
             Err(error) => {
-                tracing::debug!(%error, "no connection out of the mesh");
+                tracing::debug!(%error, "cannot connect to a destination outside the mesh");
                 self.refuse(stream, &destination.to_string(), Failure::Connect.name());
             }
         }

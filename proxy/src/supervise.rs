@@ -19,7 +19,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(2);
 
 /// A vital task that ended although nobody had asked it to.
 #[derive(Debug, thiserror::Error)]
-#[error("the task `{task}` ended; without it this proxy must not go on")]
+#[error("the vital task `{task}` exited; the proxy cannot continue without it")]
 pub struct VitalTaskEnded {
     /// Its name.
     pub task: &'static str,
@@ -138,7 +138,10 @@ impl Tasks {
         let ended = tokio::time::timeout(STOP_LIMIT, self.vital.wait()).await;
         if ended.is_err() {
             let tasks = self.vital.len();
-            warn!(tasks, "did not end in time; going on without them");
+            warn!(
+                tasks,
+                "tasks did not stop in time; continuing shutdown without them"
+            );
         }
     }
 }
@@ -156,7 +159,7 @@ impl Drop for Guard {
         if self.stopping.is_cancelled() {
             return;
         }
-        error!(task = self.task, "a vital task ended");
+        error!(task = self.task, "a vital task exited");
         // Nobody listens once the process is already ending.
         let (task, source) = (self.task, self.source.take());
         self.ended.send(VitalTaskEnded { task, source }).ok();

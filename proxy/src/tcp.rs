@@ -217,6 +217,6 @@ async fn both(
     tokio::select! {
         biased;
         ended = async { tokio::try_join!(up, down) } => ended.map(|_| ()),
-        () = cut => Err(io::Error::new(io::ErrorKind::PermissionDenied, "no longer allowed")),
+        () = cut => Err(io::Error::new(io::ErrorKind::PermissionDenied, "the connection is no longer authorized")),
     }
 }

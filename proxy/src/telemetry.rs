@@ -17,7 +17,7 @@ use xds_api::stderr::{self, Stderr};
 pub enum LogError {
     /// The text is no filter.
     #[error(
-        "`{level}` is no log level; write one such as `info` or `info,maille_proxy::xds=debug`"
+        "invalid log level `{level}`; use a filter such as `info` or `info,maille_proxy::xds=debug`"
     )]
     Level {
         /// What was given.
@@ -26,13 +26,13 @@ pub enum LogError {
         source: tracing_subscriber::filter::ParseError,
     },
     /// Somebody set the log up before.
-    #[error("the log was already set up in this process")]
+    #[error("logging is already set up in this process")]
     AlreadySet,
     /// Nobody would write it.
-    #[error("no thread for the log can be started")]
+    #[error("cannot start the logging thread")]
     Thread(#[source] std::io::Error),
     /// The log is gone.
-    #[error("the log's level cannot be changed")]
+    #[error("cannot change the log level")]
     Reload(#[source] reload::Error),
 }
 
@@ -82,7 +82,7 @@ pub fn start(level: &str, format: LogFormat) -> Result<LogLevel, LogError> {
     stderr::start(|lines| {
         tracing::warn!(
             lines,
-            "lines of the log were lost: nobody took them in time"
+            "dropped log lines because standard error was not read fast enough"
         )
     })
     .map_err(LogError::Thread)?;
@@ -155,6 +155,6 @@ mod tests {
     #[test]
     fn what_is_no_level_is_refused_with_an_example() {
         let refused = parse("info,=,").unwrap_err().to_string();
-        assert!(refused.contains("write one such as"), "{refused}");
+        assert!(refused.contains("use a filter such as"), "{refused}");
     }
 }

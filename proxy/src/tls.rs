@@ -67,19 +67,19 @@ const TLS_BUFFER: usize = 64 * 1024;
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TlsError {
     /// The certificate or the key cannot be used.
-    #[error("this workload's certificate cannot be used")]
+    #[error("this workload's certificate is not usable")]
     Certificate(#[source] rustls::Error),
     /// The handshake failed.
     #[error("TLS handshake failed: {0}")]
     Handshake(String),
     /// It took too long.
-    #[error("no TLS handshake within {0:?}")]
+    #[error("TLS handshake timed out after {0:?}")]
     TimedOut(Duration),
     /// A resumed session whose certificate has ended meanwhile, or whose peer cannot be told.
-    #[error("the peer's certificate does not hold: {0}")]
+    #[error("the peer's certificate is not valid: {0}")]
     Peer(String),
     /// It speaks something else.
-    #[error("the peer does not speak the protocol that was asked for")]
+    #[error("the peer does not support the requested protocol (ALPN)")]
     Protocol,
 }
 
@@ -301,7 +301,7 @@ fn checked(
     deny: &DenyList,
 ) -> Result<PeerIdentity, TlsError> {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
-    let leaf = leaf.ok_or_else(|| TlsError::Peer("there is none".to_owned()))?;
+    let leaf = leaf.ok_or_else(|| TlsError::Peer("the peer sent no certificate".to_owned()))?;
     if resumed(state) {
         verify::not_ended(leaf, UnixTime::now()).map_err(TlsError::Peer)?;
     }

@@ -60,9 +60,9 @@ impl AccessLog {
     pub(crate) fn to(metrics: &Metrics, output: impl Output + 'static) -> Self {
         let (written, dropped) = (Counter::default(), Counter::default());
         metrics.register(|registry| {
-            let help = "Lines of the access log that were written";
+            let help = "Access log lines written";
             registry.register("access_log_lines", help, written.clone());
-            let help = "Lines of the access log that were dropped, for nobody took them in time";
+            let help = "Access log lines dropped because standard output was not read fast enough";
             registry.register("access_log_dropped", help, dropped.clone());
         });
         let shared = Shared {
@@ -121,7 +121,7 @@ impl AccessLog {
             .name("access-log".to_owned())
             .spawn(move || log.run(&receiver, output));
         if let Err(error) = started {
-            tracing::warn!(%error, "no thread for the access log; its lines are dropped");
+            tracing::warn!(%error, "cannot start the access log thread; access log lines will be dropped");
         }
         sender
     }
@@ -148,7 +148,7 @@ impl AccessLog {
             match outcome {
                 Ok(()) => self.shared.written.inc_by(lines),
                 Err(error) => {
-                    tracing::debug!(%error, "lines of the access log could not be written");
+                    tracing::debug!(%error, "cannot write to the access log");
                     self.shared.dropped.inc_by(lines)
                 }
             };

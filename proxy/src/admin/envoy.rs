@@ -47,7 +47,7 @@ impl Envoy {
     /// An Envoy with its administration at this address.
     pub fn new(address: SocketAddr, metrics: &Metrics) -> Self {
         let outcomes: Family<Labels, Counter> = Family::default();
-        let help = "Times that Envoy was asked for its statistics, by what became of it";
+        let help = "Scrapes of Envoy's statistics, by outcome";
         metrics.register(|registry| registry.register("envoy_scrapes", help, outcomes.clone()));
         Self { address, outcomes }
     }
@@ -57,7 +57,7 @@ impl Envoy {
         let (outcome, counted) = match tokio::time::timeout(LIMIT, self.ask()).await {
             Ok(Ok(text)) => (Outcome::Told, Some(counted_by_envoy(&text))),
             Ok(Err(error)) => {
-                tracing::debug!(address = %self.address, error, "Envoy does not tell its statistics");
+                tracing::debug!(address = %self.address, error, "cannot scrape Envoy's statistics");
                 (Outcome::Unavailable, None)
             }
             Err(_) => (Outcome::Late, None),
@@ -76,7 +76,7 @@ impl Envoy {
             let response = sender.send_request(request).await?;
             let status = response.status();
             if !status.is_success() {
-                return Err(format!("it answers with status {status}").into());
+                return Err(format!("Envoy returned HTTP status {status}").into());
             }
             let text = Limited::new(response.into_body(), TEXT_LIMIT)
                 .collect()

@@ -31,7 +31,7 @@ const BODY_LIMIT: usize = 4 * 1024;
 /// An address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on {address} ({field}); is another program there? Set {field} to a free address"
+    "cannot listen on {address} ({field}); check whether another process uses the address, or set {field} to a free one"
 )]
 pub struct BindError {
     address: SocketAddr,
@@ -51,11 +51,13 @@ pub fn bind(
         let address = bind.address;
         match net::listen(address, false) {
             Ok(listener) => {
-                info!(%address, "serving {field}");
+                info!(%address, "listening on {field}");
                 let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
                 tasks.vital(field, serving);
             }
-            Err(error) if !bind.required => warn!(%address, %error, "nothing here for {field}"),
+            Err(error) if !bind.required => {
+                warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");
+            }
             Err(source) => {
                 return Err(BindError {
                     address,
@@ -108,7 +110,7 @@ fn scope_of(caller: SocketAddr, address: SocketAddr, scope: Scope) -> Scope {
         Ok(Owner::User(uid, _)) if is_welcome(uid, own) => Scope::Loopback,
         Ok(_) => Scope::Host,
         Err(error) => {
-            debug!(%error, "nobody can change anything here: the kernel does not say who calls");
+            debug!(%error, "cannot determine the caller's user; allowing read-only admin requests");
             Scope::Host
         }
     }
@@ -130,8 +132,11 @@ pub(super) async fn connection(
             let body = Limited::new(body, BODY_LIMIT).collect();
             let response = match timeout(limit, body).await {
                 Ok(Ok(body)) => admin.answer(scope, &head, &body.to_bytes()).await,
-                Ok(Err(error)) => text(400, format!("the body cannot be read: {error}\n")),
-                Err(_) => text(408, format!("the body has not come within {limit:?}\n")),
+                Ok(Err(error)) => text(400, format!("cannot read the request body: {error}\n")),
+                Err(_) => text(
+                    408,
+                    format!("timed out after {limit:?} reading the request body\n"),
+                ),
             };
             told.notify_one();
             Ok::<Response<Full<Bytes>>, Infallible>(response)

@@ -111,7 +111,7 @@ impl Admin {
         }
         // A page in a browser must not change anything here; no tool sends this header.
         if head.headers.contains_key(header::ORIGIN) {
-            return text(403, "requests from web pages are refused\n");
+            return text(403, "requests from web pages are not allowed\n");
         }
         let get = matches!(head.method, Method::GET | Method::HEAD);
         match (path, get) {
@@ -123,13 +123,13 @@ impl Admin {
         if scope == Scope::Everywhere {
             return text(
                 404,
-                "here are /ready, /live, /metrics and the probes that are configured\n",
+                "not found; available paths: /ready, /live, /metrics and the configured probes\n",
             );
         }
         if scope == Scope::Host && !get {
             return text(
                 403,
-                "only root and the user of this process may change something here, and the kernel must say who calls (modules inet_diag and tcp_diag)\n",
+                "only root and the user of this process may make changes; identifying the caller requires the kernel modules inet_diag and tcp_diag\n",
             );
         }
         match (path, &head.method) {
@@ -154,16 +154,16 @@ impl Admin {
                 text(202, "draining\n")
             }
             ("/withdraw", &Method::POST) => match self.drain.withdraw() {
-                true => text(200, "withdrawn; a signal ends this process\n"),
-                false => text(202, "withdrawing; ask again\n"),
+                true => text(200, "withdrawn; send a signal to stop this process\n"),
+                false => text(202, "withdrawing; repeat the request to check progress\n"),
             },
             ("/ready" | "/live" | "/metrics" | "/config" | "/status" | "/settings", _)
             | ("/certificates" | "/log-level" | "/drain" | "/withdraw", _) => {
-                text(405, "not by this method\n")
+                text(405, "method not allowed\n")
             }
             _ => text(
                 404,
-                "here are /config, /status, /settings, /certificates, /metrics, /log-level (GET, PUT), /drain (POST), /withdraw (POST), /ready and /live\n",
+                "not found; available paths: /config, /status, /settings, /certificates, /metrics, /log-level (GET, PUT), /drain (POST), /withdraw (POST), /ready and /live\n",
             ),
         }
     }
@@ -185,7 +185,7 @@ impl Admin {
         let traffic = traffic.as_ref().unwrap_or(&self.metrics);
         match self.metrics.encode_with(traffic) {
             Ok(metrics) => page(200, KIND, metrics.into()),
-            Err(error) => text(500, format!("the metrics cannot be written: {error}\n")),
+            Err(error) => text(500, format!("cannot encode the metrics: {error}\n")),
         }
     }
 
@@ -200,7 +200,7 @@ impl Admin {
 
     fn set_log_level(&self, body: &[u8]) -> Page {
         let Ok(level) = str::from_utf8(body) else {
-            return text(400, "the level is not text\n");
+            return text(400, "the log level is not valid UTF-8\n");
         };
         match self.log.set(level.trim()) {
             Ok(()) => text(200, format!("{}\n", level.trim())),

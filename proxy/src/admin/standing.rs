@@ -12,7 +12,7 @@ type Gauge = (&'static str, &'static str, fn(&Workload) -> i64);
 const GAUGES: [Gauge; 3] = [
     (
         "certificate_expiration_timestamp_seconds",
-        "When the certificate in force ends, in seconds since the epoch. 0: there is none yet",
+        "Expiry time of the current certificate, in seconds since the Unix epoch; 0 if there is no certificate yet",
         |one| {
             let current = one.identity.current();
             current.map_or(0, |current| current.not_after)
@@ -20,12 +20,12 @@ const GAUGES: [Gauge; 3] = [
     ),
     (
         "control_plane_connected",
-        "1 while there is a stream to a controller",
+        "Whether an xDS stream to a controller is open (1) or not (0)",
         |one| one.xds.status().borrow().controller.is_some().into(),
     ),
     (
         "control_plane_heard_timestamp_seconds",
-        "When a controller was heard last that is not cut off from the others, in seconds since the epoch. 0: not since the start",
+        "Time of the last contact with a controller that was not partitioned, in seconds since the Unix epoch; 0 if there was none since startup",
         |one| one.xds.heard_at(),
     ),
 ];

@@ -110,7 +110,7 @@ impl Files {
                 }
                 Some(Err(error)) => {
                     let error = &error as &dyn std::error::Error;
-                    warn!(error, "the certificate is not in its files yet");
+                    warn!(error, "cannot write the certificate files; retrying");
                     Some(backoff.pause())
                 }
             };
@@ -141,13 +141,13 @@ impl Files {
         match DirBuilder::new().mode(0o700).create(&directory) {
             // It is left of a life that was cut short here.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("make the directory", &directory))?,
+            made => made.map_err(failed("create directory", &directory))?,
         }
         for (file, text) in files {
             let path = directory.join(file);
             let mut options = File::options();
             options.write(true).create(true).truncate(true).mode(0o600);
-            let mut file = options.open(&path).map_err(failed("make", &path))?;
+            let mut file = options.open(&path).map_err(failed("create", &path))?;
             file.write_all(text.as_bytes())
                 .map_err(failed("write", &path))?;
             file.sync_all().map_err(failed("sync", &path))?;
@@ -164,8 +164,8 @@ impl Files {
         }
         let fresh = self.path(&format!("..new-{name}"));
         crate::files::remove(&fresh)?;
-        symlink(target, &fresh).map_err(failed("make the link", &fresh))?;
-        fs::rename(&fresh, &path).map_err(failed("put in place", &path))
+        symlink(target, &fresh).map_err(failed("create symlink", &fresh))?;
+        fs::rename(&fresh, &path).map_err(failed("replace", &path))
     }
 
     fn remove_others(&self, kept: &[Option<PathBuf>]) {
@@ -177,7 +177,7 @@ impl Files {
         for name in generations.filter(old) {
             let path = self.directory.join(name);
             if let Err(error) = fs::remove_dir_all(&path) {
-                warn!(path = %path.display(), %error, "an old key is left behind");
+                warn!(path = %path.display(), %error, "cannot remove an old key directory");
             }
         }
     }

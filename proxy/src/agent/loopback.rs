@@ -12,11 +12,11 @@ use tracing::{debug, warn};
 pub enum LoopbackError {
     /// Anybody could come in.
     #[error(
-        "the kernel does not say whose connections are (SOCK_DIAG for TCP, the modules inet_diag and tcp_diag), so that agent.port cannot be kept from other users; take it out"
+        "cannot restrict agent.port to this user: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or remove agent.port"
     )]
     Owners(#[source] io::Error),
     /// Another program is there, most of all.
-    #[error("cannot listen on {address}; set agent.port to a port that is free")]
+    #[error("cannot listen on {address}; set agent.port to a free port")]
     Listen {
         /// Where.
         address: SocketAddr,
@@ -56,15 +56,15 @@ impl Loopback {
                 Ok(Owner::User(uid, _)) => {
                     warn!(
                         uid,
-                        own, "a caller of another user is refused at the agent's port"
+                        own, "rejected a connection to agent.port from another user"
                     );
                 }
-                Ok(Owner::Gone) => debug!("a caller was gone before it was known"),
+                Ok(Owner::Gone) => debug!("client disconnected before its user was identified"),
                 Ok(Owner::Unknown) => {
-                    warn!(%caller, "a caller whom the kernel does not know is refused at the agent's port");
+                    warn!(%caller, "rejected a connection to agent.port: the kernel does not know the client's socket");
                 }
                 Err(error) => {
-                    warn!(%error, "a caller is refused at the agent's port: the kernel does not say who it is");
+                    warn!(%error, "rejected a connection to agent.port: cannot determine the client's user");
                 }
             }
         }

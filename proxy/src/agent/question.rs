@@ -94,7 +94,10 @@ impl Question {
             if status.code() != Code::Unavailable || !self.may_be_asked_again() {
                 return Err(status);
             }
-            debug!(why = status.message(), "a call is not answered yet");
+            debug!(
+                why = status.message(),
+                "control plane request failed; retrying"
+            );
             tokio::time::sleep(self.backoff.pause()).await;
         }
     }

@@ -67,7 +67,7 @@ impl Relay {
         tasks: &Tasks,
     ) -> Self {
         let outcomes: Family<Labels, Counter> = Family::default();
-        let help = "Calls to the control plane by what became of them";
+        let help = "RPCs relayed to the control plane, by outcome";
         metrics.register(|registry| registry.register("agent_calls", help, outcomes.clone()));
         Self {
             upstream: Arc::new(Upstream::new(controllers, standing, tasks.clone())),
@@ -107,7 +107,7 @@ impl Relay {
         let Ok(permit) = Arc::clone(&self.calls).try_acquire_owned() else {
             self.count(Outcome::Refused);
             let text =
-                format!("{CALLS} calls to the control plane are under way; that is the limit");
+                format!("the limit of {CALLS} concurrent RPCs to the control plane is reached");
             return Status::resource_exhausted(text).into_http();
         };
         let (upstream, identity) = (Arc::clone(&self.upstream), self.identity.clone());
@@ -122,7 +122,10 @@ impl Relay {
                     Code::Unavailable => Outcome::Unavailable,
                     _ => Outcome::Relayed,
                 });
-                debug!(why = status.message(), "a call is not passed on");
+                debug!(
+                    why = status.message(),
+                    "cannot relay an RPC to the control plane"
+                );
                 status.into_http()
             }
         }

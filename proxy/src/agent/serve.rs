@@ -71,7 +71,7 @@ pub fn start(settings: Settings, served: Pending, written: Pending, tasks: &Task
         secrets: SecretDiscoveryServiceServer::new(Secrets::new(credentials)),
         relay,
     };
-    info!(path = %socket.path().display(), "serving the agent's socket");
+    info!(path = %socket.path().display(), "listening on the agent socket");
     let serving = serve(socket, loopback, front, served, tasks.clone());
     tasks.vital("agent socket", serving);
 }
@@ -149,7 +149,7 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, front: Front, t
         .max_send_buf_size(STREAM_WINDOW as usize)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = serving.await {
-        debug!(%error, "a connection to the agent has ended");
+        debug!(%error, "connection to the agent closed");
     }
 }
 
@@ -172,7 +172,8 @@ impl Front {
         if Relay::takes(path) {
             return self.relay.pass(client, request).await;
         }
-        let text = format!("{path}: the agent serves SDS, and passes on ADS and load reports");
+        let text =
+            format!("{path} is not implemented; the agent serves SDS and relays ADS and LRS");
         Status::unimplemented(text).into_http()
     }
 }

@@ -18,20 +18,20 @@ const BACKLOG: i32 = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
     /// Something else has the path.
-    #[error("{path} is there and is no socket; set agent.socket to another path")]
+    #[error("{path} exists and is not a socket; set agent.socket to another path")]
     Other {
         /// The path.
         path: PathBuf,
     },
     /// Another agent serves there.
-    #[error("another process serves {path}; set agent.socket to another path, or end that one")]
+    #[error("another process is listening on {path}; stop it, or set agent.socket to another path")]
     Taken {
         /// The path.
         path: PathBuf,
     },
     /// Another agent has the name.
     #[error(
-        "the abstract socket {name} is in use in this network namespace: another agent has this workload and dataDir, or this agent.socket; end that one, or set agent.socket to another name"
+        "the abstract socket {name} is in use in this network namespace by another agent with the same workload and dataDir, or the same agent.socket; stop that agent, or set agent.socket to another name"
     )]
     InUse {
         /// The name.
@@ -71,21 +71,22 @@ impl Socket {
     /// Binds the path, with mode 0600 from the first moment on.
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
         clear(path)?;
-        let address = SockAddr::unix(path).map_err(failed("name", path))?;
+        let address = SockAddr::unix(path).map_err(failed("build the address of", path))?;
         let socket = unbound(path)?;
         socket.bind(&address).map_err(failed("bind", path))?;
         // Nobody can connect before `listen`, so nobody comes in before this.
         let private = Mode::RUSR | Mode::WUSR;
         rustix::fs::chmod(path, private)
-            .map_err(|error| failed("close to others", path)(error.into()))?;
-        let found = status(path).map_err(failed("look at", path))?;
+            .map_err(|error| failed("restrict permissions of", path)(error.into()))?;
+        let found = status(path).map_err(failed("stat", path))?;
         Self::listening(socket, path.to_owned(), Some(identity(&found)))
     }
 
     /// Binds an abstract name; the kernel forgets it with the socket.
     pub fn bind_abstract(name: &str) -> Result<Self, SocketError> {
         let path = PathBuf::from(format!("@{name}"));
-        let address = SockAddr::unix(format!("\0{name}")).map_err(failed("name", &path))?;
+        let address =
+            SockAddr::unix(format!("\0{name}")).map_err(failed("build the address of", &path))?;
         let socket = unbound(&path)?;
         socket.bind(&address).map_err(|error| match error.kind() {
             ErrorKind::AddrInUse => SocketError::InUse {
@@ -102,7 +103,7 @@ impl Socket {
         bound: Option<(u64, u64)>,
     ) -> Result<Self, SocketError> {
         socket.listen(BACKLOG).map_err(failed("listen on", &path))?;
-        let listener = UnixListener::from_std(socket.into()).map_err(failed("watch", &path))?;
+        let listener = UnixListener::from_std(socket.into()).map_err(failed("poll", &path))?;
         Ok(Self {
             listener,
             path,
@@ -120,10 +121,10 @@ impl Socket {
                 Ok(uid) => {
                     warn!(
                         uid,
-                        own, "a caller of another user is refused at the agent's socket"
+                        own, "rejected a connection to the agent socket from another user"
                     );
                 }
-                Err(error) => debug!(%error, "a caller was gone before it was known"),
+                Err(error) => debug!(%error, "client disconnected before its user was identified"),
             }
         }
     }
@@ -141,15 +142,17 @@ impl Drop for Socket {
         };
         let own = status(&self.path).is_ok_and(|found| identity(&found) == bound);
         if own && let Err(error) = fs::remove_file(&self.path) {
-            warn!(path = %self.path.display(), %error, "the socket is left behind");
+            warn!(path = %self.path.display(), %error, "cannot remove the agent socket");
         }
     }
 }
 
 fn unbound(path: &Path) -> Result<socket2::Socket, SocketError> {
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None);
-    let socket = socket.map_err(failed("make", path))?;
-    socket.set_nonblocking(true).map_err(failed("make", path))?;
+    let socket = socket.map_err(failed("create", path))?;
+    socket
+        .set_nonblocking(true)
+        .map_err(failed("create", path))?;
     Ok(socket)
 }
 
@@ -158,7 +161,7 @@ fn clear(path: &Path) -> Result<(), SocketError> {
     let found = match status(path) {
         Ok(found) => found,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(failed("look at", path)(error)),
+        Err(error) => return Err(failed("stat", path)(error)),
     };
     let path = path.to_owned();
     if FileType::from_raw_mode(found.st_mode) != FileType::Socket {
@@ -169,7 +172,7 @@ fn clear(path: &Path) -> Result<(), SocketError> {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             fs::remove_file(&path).map_err(failed("remove", &path))
         }
-        Err(error) => Err(failed("try", &path)(error)),
+        Err(error) => Err(failed("probe", &path)(error)),
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) enum Unreachable {
     #[error(transparent)]
     Dial(#[from] DialError),
     /// What answers there does not speak HTTP/2.
-    #[error("the controller at {controller} does not speak HTTP/2")]
+    #[error("HTTP/2 handshake with controller {controller} failed")]
     Handshake {
         /// Which one.
         controller: HostPort,
@@ -41,10 +41,10 @@ pub(super) enum Unreachable {
         source: hyper::Error,
     },
     /// A round has just failed.
-    #[error("it was tried a moment ago; last: {0}")]
+    #[error("waiting to retry; last error: {0}")]
     Paused(String),
     /// The agent is ending.
-    #[error("the workload is withdrawn, and this agent ends")]
+    #[error("the workload is withdrawn and the agent is shutting down")]
     Withdrawn,
 }
 
@@ -62,7 +62,7 @@ impl Connection {
     /// What is said of it when it is over.
     pub(super) fn gone(&self) -> String {
         let controller = &self.controller;
-        format!("the connection to the controller at {controller} has ended")
+        format!("the connection to controller {controller} was closed")
     }
 }
 
@@ -183,7 +183,7 @@ impl Upstream {
         let mut state = self.state.lock().await;
         let old = |current: &mut Connection| current.credentials.chain != credentials.chain;
         if let Some(old) = state.connection.take_if(old) {
-            info!(controller = %old.controller, "there is a new certificate; relayed streams begin anew with it");
+            info!(controller = %old.controller, "certificate renewed; reopening relayed streams");
             old.ended.cancel();
         }
     }
@@ -193,14 +193,14 @@ impl Upstream {
         credentials: &Arc<Credentials>,
         last: Option<&HostPort>,
     ) -> Result<Connection, Unreachable> {
-        let mut failure = Unreachable::Paused("no controller is named".to_owned());
+        let mut failure = Unreachable::Paused("no controller is configured".to_owned());
         for controller in self.controllers.shuffled_after(last).await {
             match self.open_to(controller, credentials).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
                     if self.unreached.due(describe(&error), Instant::now()) {
                         let error_report = &error as &dyn std::error::Error;
-                        warn!(error = error_report, "a controller is not reached");
+                        warn!(error = error_report, "cannot reach controller");
                     }
                     failure = error;
                 }
@@ -240,7 +240,7 @@ impl Upstream {
                 _ = driving => {}
             }
         });
-        info!(%controller, "relaying to the control plane");
+        info!(%controller, "connected to controller; relaying xDS");
         Ok(Connection {
             controller: Arc::new(controller),
             sender,
@@ -271,6 +271,6 @@ mod tests {
             assert!(upstream.open(&credentials, None).await.is_err());
         }
         let text = log.text();
-        assert_eq!(text.matches("is not reached").count(), 1, "{text}");
+        assert_eq!(text.matches("cannot reach controller").count(), 1, "{text}");
     }
 }

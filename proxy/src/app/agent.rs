@@ -21,7 +21,7 @@ pub(super) async fn serve(
     envoy_admin: SocketAddr,
     log: LogLevel,
 ) -> anyhow::Result<()> {
-    let signals = Signals::new().context("cannot listen for signals")?;
+    let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
     let certificate = readiness.wait_for("a certificate");
     let served = readiness.wait_for("the socket");
@@ -31,7 +31,7 @@ pub(super) async fn serve(
 
     let settings = common.config.agent.clone();
     let member = common.members.first().cloned();
-    let member = member.context("it has one workload")?;
+    let member = member.context("no workload is configured")?;
     let socket = match settings.abstract_socket() {
         Some(name) => Socket::bind_abstract(name),
         None => Socket::bind(&settings.socket),

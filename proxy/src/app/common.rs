@@ -76,7 +76,7 @@ impl Common {
             .into_iter()
             .map(start)
             .collect::<anyhow::Result<_>>()?;
-        let first = members.first().context("no workload is named")?;
+        let first = members.first().context("no workload is configured")?;
         let shown = members.iter().map(|member| (member.node(), member.shown()));
         let shown = Workloads::Several(shown.collect());
         let common = Self {

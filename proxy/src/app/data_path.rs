@@ -82,7 +82,10 @@ fn deny_list(directory: &impl Directory, tasks: &Tasks) -> Arc<DenyList> {
             let roots = snapshots.borrow_and_update().roots.clone();
             let ended = deny.replace(roots.values().map(|one| one.revoked.clone()).collect());
             if ended > 0 {
-                info!(connections = ended, "ended those of revoked certificates");
+                info!(
+                    connections = ended,
+                    "closed connections that use revoked certificates"
+                );
             }
             tokio::select! {
                 () = stopping.cancelled() => return,
@@ -113,7 +116,7 @@ fn mesh(
                     let error = &error as &dyn std::error::Error;
                     warn!(
                         error,
-                        "the certificate cannot be used between proxies; the one before stays"
+                        "cannot use the new certificate for mTLS; keeping the previous one"
                     );
                 }
             }
@@ -197,8 +200,10 @@ impl DataPath {
         std::thread::Builder::new()
             .name(format!("worker-{worker}"))
             .spawn(body)
-            .context("cannot start a worker's thread")?;
-        outcome.recv().context("a worker's thread ended at once")?
+            .context("cannot start a worker thread")?;
+        outcome
+            .recv()
+            .context("a worker thread exited during startup")?
     }
 
     fn start_worker(&self, drain: &Drain, mut pending: Vec<Arc<Pending>>) -> anyhow::Result<()> {
@@ -362,7 +367,7 @@ fn gate(members: &[Member], metrics: &Metrics) -> anyhow::Result<Arc<Gate>> {
         .iter()
         .map(|member| member.config.workload.users.ranges());
     let gate = Gate::new(names, Claims::new(users), metrics.clone());
-    gate.context("the kernel does not say whose connections are (SOCK_DIAG for TCP, the modules inet_diag and tcp_diag), so that several workloads cannot share a sidecar; give each a sidecar of its own")
+    gate.context("several workloads cannot share this sidecar: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or run one sidecar per workload")
 }
 
 fn bind(
@@ -375,13 +380,15 @@ fn bind(
         let address = bind.address;
         match listen(address) {
             Ok(listener) => {
-                info!(%address, "listening for {field}");
+                info!(%address, "listening on {field}");
                 listeners.push(listener);
             }
-            Err(error) if !bind.required => warn!(%address, %error, "nothing here for {field}"),
+            Err(error) if !bind.required => {
+                warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");
+            }
             Err(error) => {
                 return Err(error).with_context(|| {
-                    format!("cannot listen on {address} ({field}); is another program there? Set {field} to a free address")
+                    format!("cannot listen on {address} ({field}); check whether another process uses the address, or set {field} to a free one")
                 });
             }
         }

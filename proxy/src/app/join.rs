@@ -20,7 +20,7 @@ const NAMED: Format = Format {
 pub enum JoinError {
     /// The token's file cannot be read.
     #[error(
-        "cannot read the join token from {path}; give the file to the sidecar's user, with Debian packages by `chown maille-proxy:`"
+        "cannot read the join token from {path}; make the sidecar's user the owner of the file (with the Debian packages: `chown maille-proxy:`)"
     )]
     File {
         /// joinTokenFile.
@@ -29,10 +29,10 @@ pub enum JoinError {
         source: io::Error,
     },
     /// The text is no token.
-    #[error("the join token cannot be used")]
+    #[error("invalid join token")]
     Token(#[from] JoinTokenError),
     /// The token names a controller that cannot be one.
-    #[error("the join token names the controller {address:?}, which {problem}")]
+    #[error("the join token contains an invalid controller address {address:?}: {problem}")]
     Address {
         /// What it names.
         address: String,
@@ -41,7 +41,7 @@ pub enum JoinError {
     },
     /// Neither the configuration nor a token names a controller.
     #[error(
-        "no controller is known: there is no join token that names them; write one where joinTokenFile says, as `maille token create` prints it, or set controllers"
+        "no controller is configured and there is no join token; write the output of `maille token create` to the path in joinTokenFile, or set controllers"
     )]
     NoControllers,
 }
@@ -74,7 +74,7 @@ fn named(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, Join
             let error = &error as &dyn Error;
             tracing::warn!(
                 error,
-                "the controllers that the join token has named are not known any more"
+                "cannot read the controller addresses saved from the join token"
             );
             None
         });
@@ -87,7 +87,7 @@ fn named(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, Join
         let error = &error as &dyn Error;
         tracing::warn!(
             error,
-            "the controllers are not stored; a restart will need the join token's file"
+            "cannot save the controller addresses; a restart will need the join token file"
         );
     }
     Ok(named)
@@ -164,7 +164,7 @@ fn read(path: &PathBuf) -> Result<Option<JoinToken>, JoinError> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.parse()?)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            tracing::info!(path = %path.display(), "there is no join token; a stored certificate is needed");
+            tracing::info!(path = %path.display(), "no join token found; a stored certificate is required");
             Ok(None)
         }
         Err(source) => Err(JoinError::File {

@@ -29,7 +29,7 @@ pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<(), NotR
         let reason = match ask(address) {
             Ok(None) => return Ok(()),
             Ok(Some(reason)) => reason,
-            Err(error) => format!("it does not answer: {error}"),
+            Err(error) => format!("cannot query /ready: {error}"),
         };
         let waited = started.elapsed();
         if waited >= limit {
@@ -104,7 +104,7 @@ mod tests {
             .unwrap();
         let nobody = wait_until_ready(free, Duration::ZERO).unwrap_err();
         assert!(
-            nobody.to_string().contains("it does not answer"),
+            nobody.to_string().contains("cannot query /ready"),
             "{nobody}"
         );
     }

@@ -58,11 +58,11 @@ impl Parts {
     pub(super) async fn run(mut self, mut signals: Signals) -> anyhow::Result<()> {
         let stays = tokio::select! {
             signal = signals.next() => {
-                info!(signal, "draining; a second signal ends at once");
+                info!(signal, "draining; send a second signal to exit immediately");
                 false
             }
             stays = self.drain_request.made() => {
-                info!("asked to drain; a signal ends at once");
+                info!("drain requested; send a signal to exit immediately");
                 stays
             }
             ended = self.endings.next() => {
@@ -82,7 +82,7 @@ impl Parts {
                     }
                 }
             }
-            signal = signals.next() => warn!(signal, "ending at once"),
+            signal = signals.next() => warn!(signal, "exiting immediately"),
         }
         self.tasks.stop().await;
         info!("stopped");
@@ -102,7 +102,7 @@ impl Parts {
             let agreed = join_all(told).await;
             if agreed.contains(&false) {
                 warn!(
-                    "the control plane does not know of the drain; peers will find out by failing"
+                    "cannot notify the control plane of the drain; peers will notice only when their requests fail"
                 );
             }
             // Peers hear of it within this time and send nothing new.
@@ -116,7 +116,7 @@ impl Parts {
         let limit = self.config.drain_timeout.saturating_sub(spent);
         let left = self.drain.drain(limit).await;
         if left > 0 {
-            warn!(left, limit = ?self.config.drain_timeout, "not everything has ended in time");
+            warn!(left, limit = ?self.config.drain_timeout, "drain timed out with connections still open");
         }
     }
 
@@ -131,7 +131,10 @@ impl Parts {
         };
         if timeout(self.config.drain_timeout, gone).await.is_err() {
             let limit = self.config.drain_timeout;
-            warn!(?limit, "the application still listens; ending before it");
+            warn!(
+                ?limit,
+                "the application is still listening after the drain timeout; exiting anyway"
+            );
         }
     }
 }

@@ -16,7 +16,7 @@ use xds_api::maille::v1::Mesh;
 
 /// From the first part to the last, and back.
 pub(super) async fn serve(hosted: Hosted, kept: Kept, log: LogLevel) -> anyhow::Result<()> {
-    let signals = Signals::new().context("cannot listen for signals")?;
+    let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
     let configuration = hosted.resolved();
     let waits = Waits::of(&hosted, &readiness);

@@ -15,8 +15,10 @@ pub(super) async fn when_ready(readiness: Readiness) {
     readiness.complete().await;
     tokio::time::sleep(SETTLED).await;
     match trim() {
-        Ok(()) => debug!("gave back what only the start has needed of the program"),
-        Err(error) => debug!(%error, "all of the program that was ever needed stays in memory"),
+        Ok(()) => debug!("released the binary's pages that were needed only at startup"),
+        Err(error) => {
+            debug!(%error, "cannot release the binary's pages that were needed only at startup");
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The cluster takes no more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{what} is at its limit of {limit}")]
+#[error("the {what} limit of {limit} is reached")]
 pub struct Overloaded {
     what: &'static str,
     limit: u32,

@@ -478,7 +478,7 @@ fn limits_and_the_budget_hold_and_are_given_back() {
     let connection = balancer.connection().unwrap();
     assert_eq!(
         balancer.connection().unwrap_err().to_string(),
-        "maxConnections is at its limit of 1"
+        "the maxConnections limit of 1 is reached"
     );
     drop(connection);
     assert!(balancer.connection().is_ok());

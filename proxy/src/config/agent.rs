@@ -81,12 +81,16 @@ impl Agent {
         }
         let files: Option<PathBuf> = fields.text("files");
         if files.is_some() && kind == AgentKind::Envoy {
-            let text = "belongs to kind grpc; Envoy takes its certificate from the socket";
+            let text =
+                "is only valid with kind grpc; Envoy gets its certificate from the socket (SDS)";
             fields.problem("files", text);
         }
         let port = fields.number("port", PORT);
         if port.is_some() && kind == AgentKind::Envoy {
-            fields.problem("port", "belongs to kind grpc; Envoy calls the socket");
+            fields.problem(
+                "port",
+                "is only valid with kind grpc; Envoy connects to the socket",
+            );
         }
         let grpc = kind == AgentKind::Grpc;
         let default = || grpc.then(|| data_directory.join("certificates"));
@@ -124,17 +128,17 @@ fn wrong(socket: &Path, kind: AgentKind) -> Vec<String> {
     let (shown, length) = (socket.display(), socket.as_os_str().len());
     if length > SOCKET_PATH {
         wrong.push(format!(
-            "{shown}: has {length} bytes, a socket's path at most {SOCKET_PATH}"
+            "{shown}: is {length} bytes long; the limit for a socket path is {SOCKET_PATH}"
         ));
     }
     let name = socket.to_str().and_then(|text| text.strip_prefix(ABSTRACT));
     match (kind, name) {
         (AgentKind::Envoy, Some(_)) => wrong.push(format!(
-            "{shown}: an abstract socket belongs to kind grpc; name a path"
+            "{shown}: an abstract socket is only valid with kind grpc; use a file path"
         )),
         // gRPC's C core sends the path, or the name, as HTTP/2's authority; percent signs and slashes are none.
         (AgentKind::Grpc, None) => wrong.push(format!(
-            "{shown}: gRPC reaches an abstract socket only; name one as '@<name>', or leave it out"
+            "{shown}: kind grpc requires an abstract socket; use '@<name>', or omit the field"
         )),
         (AgentKind::Grpc, Some(name)) if !is_host(name) => wrong.push(format!(
             "{shown}: the name must consist of letters, digits, dots, dashes and underscores"

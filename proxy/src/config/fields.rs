@@ -152,8 +152,10 @@ impl<'a> Fields<'a> {
     {
         let Value::String(text) = value else {
             let kind = kind_of(&value);
-            self.problems
-                .add(path, format!("must be text, not {kind}; put it in quotes"));
+            self.problems.add(
+                path,
+                format!("must be a string, not {kind}; put it in quotes"),
+            );
             return None;
         };
         match text.parse() {
@@ -171,7 +173,7 @@ impl<'a> Fields<'a> {
         let number = value.as_u64().filter(|number| range.contains(number));
         if number.is_none() {
             let (low, high) = (range.start(), range.end());
-            let text = format!("{value}: must be a whole number from {low} to {high}");
+            let text = format!("{value}: must be an integer from {low} to {high}");
             self.problem(name, text);
         }
         number
@@ -197,7 +199,7 @@ impl<'a> Fields<'a> {
     pub(super) fn finish(self) {
         for name in self.map.keys() {
             let known = self.known.join(", ");
-            let text = format!("unknown field; the fields here are: {known}");
+            let text = format!("unknown field; valid fields are: {known}");
             self.problems.add(self.at(name), text);
         }
     }
@@ -205,10 +207,10 @@ impl<'a> Fields<'a> {
 
 fn kind_of(value: &Value) -> &'static str {
     match value {
-        Value::Null => "nothing",
-        Value::Bool(_) => "true or false",
+        Value::Null => "null",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
-        Value::String(_) => "text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "a mapping",
     }

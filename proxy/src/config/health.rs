@@ -88,7 +88,10 @@ impl Probe {
         if let [first, others @ ..] = named.as_slice()
             && !others.is_empty()
         {
-            let text = format!("cannot stand beside {}; keep one", others.join(" and "));
+            let text = format!(
+                "cannot be combined with {}; remove one of them",
+                others.join(" and ")
+            );
             fields.problem(first, text);
         }
         let http = read_http(fields.mapping("http"));
@@ -107,7 +110,7 @@ impl Probe {
 fn read_http(mut fields: Fields<'_>) -> Probe {
     let path = fields.text::<String>("path").unwrap_or_else(|| "/".into());
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let text = format!("{path:?}: must begin with / and be plain ASCII");
+        let text = format!("{path:?}: must start with / and be plain ASCII");
         fields.problem("path", text);
     }
     fields.finish();
@@ -139,18 +142,18 @@ fn wrong_command(command: &[String]) -> impl Iterator<Item = String> {
     let wrong = [
         program
             .is_empty()
-            .then(|| "must name a program, and then its arguments".to_owned()),
+            .then(|| "must be a program followed by its arguments".to_owned()),
         relative.then(|| {
-            format!("{program:?}: must be an absolute path, or a name that is looked for in PATH")
+            format!("{program:?}: must be an absolute path, or a name to look up in PATH")
         }),
         (command.len() == 1 && program.contains(' ')).then(|| {
-            format!("{program:?}: must be a list of words; there is no shell that takes it apart")
+            format!("{program:?}: must be a list with one entry per argument; the command is not run by a shell")
         }),
-        (command.len() > WORDS).then(|| format!("has {} words, at most {WORDS}", command.len())),
+        (command.len() > WORDS).then(|| format!("has {} entries; the limit is {WORDS}", command.len())),
         command
             .iter()
             .any(|word| word.contains('\0'))
-            .then(|| "must not hold a zero byte".to_owned()),
+            .then(|| "must not contain a NUL byte".to_owned()),
     ];
     wrong.into_iter().flatten()
 }

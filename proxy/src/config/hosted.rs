@@ -52,7 +52,7 @@ impl Hosted {
             Self::Several(..) => Err(InvalidConfig {
                 problems: vec![Problem {
                     path: "workloads".to_owned(),
-                    message: "only a sidecar stands beside several workloads; give each agent a file of its own, with workload".to_owned(),
+                    message: "only a sidecar can serve several workloads; give each agent its own configuration file with a single workload".to_owned(),
                 }],
             }),
         }
@@ -86,7 +86,9 @@ impl FromStr for Hosted {
         let hosted = match serde_saphyr::from_str::<serde_json::Value>(text) {
             Ok(value) => super::read(Fields::root(value, &problems)),
             Err(error) => {
-                problems.add("", format!("this is not YAML: {error}"));
+                // The default formatter gives advice that is meant for users of the library.
+                let error = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+                problems.add("", format!("invalid YAML: {error}"));
                 None
             }
         };
@@ -147,13 +149,13 @@ pub(super) fn check_joining(
     join_token: Option<&JoinToken>,
 ) {
     if controllers.is_empty() {
-        let text = "is missing; a host of several workloads names its controllers itself";
+        let text = "is missing; it is required with workloads";
         fields.problem("controllers", text);
     }
     match join_token {
         None => {}
-        Some(JoinToken::Inline(_)) => fields.problem("joinToken", "belongs to each of workloads"),
-        Some(JoinToken::File(_)) => fields.problem("joinTokenFile", "belongs to each of workloads"),
+        Some(JoinToken::Inline(_)) => fields.problem("joinToken", "must be set per workload"),
+        Some(JoinToken::File(_)) => fields.problem("joinTokenFile", "must be set per workload"),
     }
 }
 
@@ -162,10 +164,10 @@ pub(super) fn read(fields: &mut Fields<'_>, data_directory: &Path) -> Vec<Own> {
     let wanted = fields.has("workloads");
     let entries = fields.mappings("workloads");
     if wanted && entries.is_empty() {
-        fields.problem("workloads", "must name at least one workload");
+        fields.problem("workloads", "must contain at least one workload");
     }
     if entries.len() > WORKLOADS {
-        let text = format!("at most {WORKLOADS} may share a sidecar");
+        let text = format!("at most {WORKLOADS} workloads can share a sidecar");
         fields.problem("workloads", text);
     }
     let read = |entry| Workload::read(entry, Form::Several);
@@ -196,7 +198,7 @@ fn clashes(one: &Own, two: &Own) -> Vec<String> {
     let (a, b) = (one.workload.node(), two.workload.node());
     let mut found = Vec::new();
     if a == b {
-        found.push(format!("{a} stands twice"));
+        found.push(format!("{a} is listed twice"));
         return found;
     }
     if one.data_directory == two.data_directory {
@@ -207,20 +209,20 @@ fn clashes(one: &Own, two: &Own) -> Vec<String> {
     }
     if let Some(users) = one.workload.users.common(&two.workload.users) {
         found.push(format!(
-            "{a} and {b} both name the users {users}; a user's connections belong to one workload"
+            "{a} and {b} both list the users {users}; a user can belong to only one workload"
         ));
     }
     let numbers: BTreeMap<u16, _> = ports(two).collect();
     for (number, _) in ports(one).filter(|(number, _)| numbers.contains_key(number)) {
         found.push(format!(
-            "{a} and {b} both have port {number}; give one of them another port, with application where it listens"
+            "{a} and {b} both use port {number}; change one of the ports, and set its application to the address that the application listens on"
         ));
     }
     for (number, application) in ports(one) {
         let same = |(other, at): &(&u16, &SocketAddr)| **other != number && **at == application;
         if let Some((other, _)) = numbers.iter().find(same) {
             found.push(format!(
-                "port {number} of {a} and port {other} of {b} are the same application, {application}; an application belongs to one workload"
+                "port {number} of {a} and port {other} of {b} have the same application address {application}; an application can belong to only one workload"
             ));
         }
     }

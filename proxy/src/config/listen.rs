@@ -88,7 +88,7 @@ impl Listen {
                 let Some(other) = taken.insert(bind.address, name) else {
                     continue;
                 };
-                let text = format!("{} is taken by listen.{other}", bind.address);
+                let text = format!("{} is already used by listen.{other}", bind.address);
                 fields.problem(name, text);
             }
         }

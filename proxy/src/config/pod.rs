@@ -23,13 +23,12 @@ impl Pod {
         match (token, roots) {
             (Some(token), Some(roots)) => Some(Self { token, roots }),
             (Some(_), None) => {
-                let text = "is missing; a pod trusts its first controller by it";
+                let text = "is missing; a pod needs the root certificates to verify the first controller that it contacts";
                 fields.problem("rootsFile", text);
                 None
             }
             (None, Some(_)) => {
-                let text =
-                    "belongs to serviceAccountTokenFile; a join token names its roots itself";
+                let text = "is only valid with serviceAccountTokenFile; a join token identifies the root CA itself";
                 fields.problem("rootsFile", text);
                 None
             }
@@ -47,19 +46,19 @@ impl Pod {
         several: bool,
     ) {
         if join_token.is_some() {
-            let text = "cannot stand beside a join token; keep one";
+            let text = "cannot be combined with a join token; remove one of them";
             fields.problem("serviceAccountTokenFile", text);
         }
         if several {
-            let text = "belongs to a pod, which is one workload; use workload";
+            let text = "cannot be combined with workloads, because a pod is a single workload; use workload";
             fields.problem("serviceAccountTokenFile", text);
         }
         if controllers.is_empty() {
-            let text = "is missing; a pod has no join token that names them";
+            let text = "is missing; it is required with serviceAccountTokenFile";
             fields.problem("controllers", text);
         }
         if !has_trust_domain {
-            let text = "is missing; a pod has no join token that names it";
+            let text = "is missing; it is required with serviceAccountTokenFile";
             fields.problem("trustDomain", text);
         }
     }

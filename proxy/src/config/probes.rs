@@ -154,7 +154,7 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Vec<ContainerProbe> {
         .filter_map(ContainerProbe::read)
         .collect();
     if probes.len() > PROBES {
-        fields.problem("probes", format!("at most {PROBES} may be named"));
+        fields.problem("probes", format!("must have at most {PROBES} entries"));
     }
     let mut known = BTreeSet::new();
     for ContainerProbe {
@@ -162,7 +162,7 @@ pub(super) fn read(fields: &mut Fields<'_>) -> Vec<ContainerProbe> {
     } in &probes
     {
         if !known.insert((container.as_str(), kind)) {
-            let text = format!("the {kind} probe of {container} stands twice");
+            let text = format!("the {kind} probe of {container} is listed twice");
             fields.problem("probes", text);
         }
     }
@@ -196,9 +196,12 @@ impl Question {
         let named: Vec<&str> = FORMS.into_iter().filter(|form| fields.has(form)).collect();
         match named.as_slice() {
             [_] => {}
-            [] => fields.problem("http", "is missing; name one of http, grpc and tcp"),
+            [] => fields.problem("http", "is missing; set one of http, grpc and tcp"),
             [first, others @ ..] => {
-                let text = format!("cannot stand beside {}; keep one", others.join(" and "));
+                let text = format!(
+                    "cannot be combined with {}; remove one of them",
+                    others.join(" and ")
+                );
                 fields.problem(first, text);
             }
         }
@@ -239,18 +242,18 @@ impl HttpQuestion {
             None => "/".to_owned(),
         };
         if path.parse::<http::uri::PathAndQuery>().is_err() {
-            fields.problem("path", format!("{path:?}: is no path of a request"));
+            fields.problem("path", format!("{path:?}: is not a valid request path"));
         }
         let scheme = fields.text("scheme").unwrap_or_default();
         let host = fields.text("host").unwrap_or_default();
         let headers = fields.labels("headers");
         if headers.len() > HEADERS {
-            fields.problem("headers", format!("at most {HEADERS} may be named"));
+            fields.problem("headers", format!("must have at most {HEADERS} entries"));
         }
         let header = |(name, value): (String, String)| match (name.parse(), value.parse()) {
             (Ok(name), Ok(value)) => Some((name, value)),
             _ => {
-                let text = format!("{name}: {value:?} is no header");
+                let text = format!("{name}: {value:?} is not a valid header");
                 fields.problem("headers", text);
                 None
             }

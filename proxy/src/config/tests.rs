@@ -90,7 +90,9 @@ fn a_host_may_leave_its_addresses_out() {
     assert!(!config.resolved().contains("addresses"));
     check(
         &format!("{text}\nredirection: required"),
-        &["workload.addresses: is missing; redirection: required looks at the families of these"],
+        &[
+            "workload.addresses: is missing; redirection: required needs the addresses to know which IP families to check",
+        ],
     );
 }
 
@@ -108,17 +110,17 @@ drainTimeout: fast
 colour: red
 ",
         &[
-            "controllers[0]: \"nowhere\": must be host:port, a v6 address in brackets",
-            "controllers[1]: \"fd00::1:4700\": must be host:port, a v6 address in brackets",
-            "joinToken: cannot stand beside joinTokenFile; keep one",
-            "workload.namespace: \"Shop\": must be 1 to 63 of a-z, 0-9 and -, with no - at either end",
-            "workload.name: must be text, not a number; put it in quotes",
-            "workload.adresses: unknown field; the fields here are: namespace, name, serviceAccount, labels, addresses, locality, ports",
+            "controllers[0]: \"nowhere\": must be host:port, with an IPv6 address in brackets",
+            "controllers[1]: \"fd00::1:4700\": must be host:port, with an IPv6 address in brackets",
+            "joinToken: cannot be combined with joinTokenFile; remove one of them",
+            "workload.namespace: \"Shop\": must be 1 to 63 characters of a-z, 0-9 and -, and must not start or end with -",
+            "workload.name: must be a string, not a number; put it in quotes",
+            "workload.adresses: unknown field; valid fields are: namespace, name, serviceAccount, labels, addresses, locality, ports",
             "listen.admin: 0.0.0.0:4790: must be a loopback address",
-            "listen.metrics: 127.0.0.1:4740 is taken by listen.outbound",
-            "workers: 0: must be a whole number from 1 to 64",
+            "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
+            "workers: 0: must be an integer from 1 to 64",
             "drainTimeout: \"fast\": must be a duration such as 500ms, 5s, 2m or 1h",
-            "colour: unknown field; the fields here are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
+            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
         ],
     );
 }
@@ -139,14 +141,14 @@ listen: {mesh: ['127.0.0.1:4743']}
     check(
         text,
         &[
-            "controllers: is missing; name controllers, or give a joinToken that does",
-            "workload.addresses: must name at least one address",
-            "workload.ports[0].health.http: cannot stand beside tcp; keep one",
-            "workload.ports[0].health.http.path: \"up\": must begin with / and be plain ASCII",
+            "controllers: is missing; list the controllers, or provide a join token that contains them",
+            "workload.addresses: must contain at least one address",
+            "workload.ports[0].health.http: cannot be combined with tcp; remove one of them",
+            "workload.ports[0].health.http.path: \"up\": must start with / and be plain ASCII",
             "workload.ports[2].port: is missing",
-            "workload.ports: port 80 stands twice",
-            "workload.ports: name \"a\" stands twice",
-            "workload.ports: application 127.0.0.1:4743 is the proxy itself",
+            "workload.ports: port 80 is listed twice",
+            "workload.ports: name \"a\" is listed twice",
+            "workload.ports: application 127.0.0.1:4743 is the proxy's own listen address",
         ],
     );
     let no_mesh = "
@@ -156,7 +158,7 @@ listen: {mesh: []}
 ";
     check(
         no_mesh,
-        &["listen.mesh: must not be empty while workload.ports names ports to serve"],
+        &["listen.mesh: must not be empty when workload.ports is set"],
     );
 }
 
@@ -171,25 +173,25 @@ fn a_health_check_has_one_form_and_says_what_is_wrong_with_it() {
     check(
         &text("{grpc: {service: 'a b', name: x}, exec: {command: [bin/up]}, tcp: {}}"),
         &[
-            &format!("{at}.grpc: cannot stand beside exec and tcp; keep one"),
+            &format!("{at}.grpc: cannot be combined with exec and tcp; remove one of them"),
             &format!("{at}.grpc.service: \"a b\": must be plain ASCII of at most 256 bytes"),
-            &format!("{at}.grpc.name: unknown field; the fields here are: service"),
+            &format!("{at}.grpc.name: unknown field; valid fields are: service"),
             &format!(
-                "{at}.exec.command: \"bin/up\": must be an absolute path, or a name that is looked for in PATH"
+                "{at}.exec.command: \"bin/up\": must be an absolute path, or a name to look up in PATH"
             ),
         ],
     );
     for (command, expected) in [
-        ("{}", "must name a program, and then its arguments"),
+        ("{}", "must be a program followed by its arguments"),
         (
             "{command: []}",
-            "must name a program, and then its arguments",
+            "must be a program followed by its arguments",
         ),
         (
             "{command: curl -f http://127.0.0.1/}",
-            "\"curl -f http://127.0.0.1/\": must be a list of words; there is no shell that takes it apart",
+            "\"curl -f http://127.0.0.1/\": must be a list with one entry per argument; the command is not run by a shell",
         ),
-        ("{command: [echo, \"a\\0\"]}", "must not hold a zero byte"),
+        ("{command: [echo, \"a\\0\"]}", "must not contain a NUL byte"),
     ] {
         let expected = format!("{at}.exec.command: {expected}");
         let health = format!("{{exec: {command}}}");
@@ -217,22 +219,22 @@ fn an_agent_for_grpc_keeps_files_and_one_for_envoy_does_not() {
     assert_eq!(envoy.agent.files, None);
     check(
         &text("{socket: '@name'}"),
-        &["agent.socket: @name: an abstract socket belongs to kind grpc; name a path"],
+        &["agent.socket: @name: an abstract socket is only valid with kind grpc; use a file path"],
     );
     check(
         &text("{kind: nginx, files: /f, sockets: /s, port: 4795}"),
         &[
             "agent.kind: \"nginx\": must be envoy or grpc",
-            "agent.files: belongs to kind grpc; Envoy takes its certificate from the socket",
-            "agent.port: belongs to kind grpc; Envoy calls the socket",
-            "agent.sockets: unknown field; the fields here are: kind, socket, files, port",
+            "agent.files: is only valid with kind grpc; Envoy gets its certificate from the socket (SDS)",
+            "agent.port: is only valid with kind grpc; Envoy connects to the socket",
+            "agent.sockets: unknown field; valid fields are: kind, socket, files, port",
         ],
     );
     let long = format!("/{}", "s".repeat(107));
     check(
         &text(&format!("{{socket: {long}}}")),
         &[&format!(
-            "agent.socket: {long}: has 108 bytes, a socket's path at most 107"
+            "agent.socket: {long}: is 108 bytes long; the limit for a socket path is 107"
         )],
     );
 }
@@ -258,7 +260,7 @@ fn a_grpc_programs_agent_has_an_abstract_socket_of_its_own() {
     check(
         &text("/run/agent.sock"),
         &[
-            "agent.socket: /run/agent.sock: gRPC reaches an abstract socket only; name one as '@<name>', or leave it out",
+            "agent.socket: /run/agent.sock: kind grpc requires an abstract socket; use '@<name>', or omit the field",
         ],
     );
     check(
@@ -276,7 +278,7 @@ fn what_is_not_a_mapping_is_refused() {
         &[
             ": must be a mapping, not a list",
             "workload: is missing",
-            "controllers: is missing; name controllers, or give a joinToken that does",
+            "controllers: is missing; list the controllers, or provide a join token that contains them",
         ]
         .map(|line| line.trim_start_matches(": ")),
     );

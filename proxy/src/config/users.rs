@@ -25,7 +25,7 @@ impl Users {
     pub(super) fn read(fields: &mut Fields<'_>) -> Self {
         let users: Vec<User> = fields.words("users").unwrap_or_default();
         if users.len() > LIMIT {
-            fields.problem("users", format!("at most {LIMIT} may be named"));
+            fields.problem("users", format!("must have at most {LIMIT} entries"));
         }
         let mut ranges: Vec<_> = users.into_iter().map(|user| user.0).collect();
         ranges.sort_by_key(|range| *range.start());
@@ -101,7 +101,7 @@ impl FromStr for User {
             (Some(first), Some(last)) if first <= last => Ok(Self(first..=last)),
             (Some(_), Some(_)) => Err("must be a range from a lower to a higher number".to_owned()),
             _ => Err(format!(
-                "must be a user's number up to {}, a range such as 2000-2999, or a user's name",
+                "must be a UID up to {}, a range such as 2000-2999, or a user name",
                 INVALID - 1
             )),
         }
@@ -121,7 +121,9 @@ fn named(name: &str, passwd: &str) -> Result<User, String> {
     });
     let mut numbers = numbers;
     numbers.next().map(|uid| User(uid..=uid)).ok_or_else(|| {
-        format!("no such user in {PASSWD}; give the user's number where it is kept elsewhere")
+        format!(
+            "no such user in {PASSWD}; use the numeric UID for a user that is defined elsewhere"
+        )
     })
 }
 
@@ -156,7 +158,7 @@ mod tests {
         check("1x", "up to 4294967294");
         check("5-", "up to 4294967294");
         check("9-5", "from a lower to a higher");
-        check("no such user", "give the user's number");
+        check("no such user", "use the numeric UID");
         assert!(named("we", HOST).is_err());
     }
 }

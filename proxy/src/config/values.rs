@@ -18,7 +18,7 @@ impl FromStr for HostPort {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "must be host:port, a v6 address in brackets";
+        const WANTED: &str = "must be host:port, with an IPv6 address in brackets";
         let (host, port) = text.rsplit_once(':').ok_or(WANTED)?;
         let port = port.parse().map_err(|_| WANTED)?;
         let host = match host.strip_prefix('[') {
@@ -75,7 +75,9 @@ impl FromStr for Label {
         let legal = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         let edges = text.starts_with('-') || text.ends_with('-');
         if text.is_empty() || text.len() > 63 || edges || !text.bytes().all(legal) {
-            return Err("must be 1 to 63 of a-z, 0-9 and -, with no - at either end");
+            return Err(
+                "must be 1 to 63 characters of a-z, 0-9 and -, and must not start or end with -",
+            );
         }
         Ok(Self(text.to_owned()))
     }
@@ -112,7 +114,7 @@ impl FromStr for Subdomain {
         let labels = text.split('.').all(|part| part.parse::<Label>().is_ok());
         if text.len() > 253 || !labels {
             return Err(
-                "must be 1 to 253 of a-z, 0-9, - and ., with no - or . at either end of a part",
+                "must be 1 to 253 characters of a-z, 0-9, - and ., and each dot-separated part must start and end with a letter or digit",
             );
         }
         Ok(Self(text.to_owned()))

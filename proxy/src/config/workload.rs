@@ -85,7 +85,7 @@ impl Workload {
         if form == Form::Pod && !is_placed {
             fields.problem(
                 "addresses",
-                "is missing; they are the pod's own, as Kubernetes says them",
+                "is missing; set it to the pod's IP addresses (status.podIPs)",
             );
         }
         let namespace = fields.text("namespace");
@@ -94,7 +94,10 @@ impl Workload {
             Form::One | Form::Several => fields.text::<Label>("name").map(Subdomain::from),
         };
         if form == Form::Pod && !fields.has("serviceAccount") {
-            fields.problem("serviceAccount", "is missing; it is a pod's identity");
+            fields.problem(
+                "serviceAccount",
+                "is missing; it determines the pod's identity",
+            );
         }
         let service_account = fields.text("serviceAccount");
         let (users, join_token, data_directory) = match form {
@@ -110,7 +113,7 @@ impl Workload {
         let addresses =
             addresses.map(|all| all.into_iter().flat_map(|one| one.0).collect::<Vec<_>>());
         if addresses.as_ref().is_some_and(Vec::is_empty) {
-            fields.problem("addresses", "must name at least one address");
+            fields.problem("addresses", "must contain at least one address");
         }
         let locality = fields.text::<String>("locality").unwrap_or_default();
         let ports = fields.mappings("ports").into_iter().filter_map(Port::read);
@@ -148,10 +151,10 @@ fn check_ports(fields: &Fields<'_>, ports: &[Port]) {
     let mut names = BTreeSet::new();
     for port in ports {
         if !numbers.insert(port.port) {
-            fields.problem("ports", format!("port {} stands twice", port.port));
+            fields.problem("ports", format!("port {} is listed twice", port.port));
         }
         if !port.name.is_empty() && !names.insert(&port.name) {
-            fields.problem("ports", format!("name {:?} stands twice", port.name));
+            fields.problem("ports", format!("name {:?} is listed twice", port.name));
         }
     }
 }

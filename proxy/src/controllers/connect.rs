@@ -33,7 +33,7 @@ pub(crate) const KEEP_ALIVE_LIMIT: Duration = Duration::from_secs(5);
 
 /// TCP or TLS to a controller failed.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot open a connection to the controller at {controller}")]
+#[error("cannot open a connection to controller {controller}")]
 pub struct DialError {
     /// Which one.
     controller: HostPort,
@@ -42,7 +42,7 @@ pub struct DialError {
 
 /// A controller could not be reached.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot connect to the controller at {controller}")]
+#[error("cannot connect to controller {controller}")]
 pub struct ConnectError {
     /// Which one.
     controller: HostPort,
@@ -124,6 +124,6 @@ pub async fn dial(
 }
 
 fn silent(limit: Duration) -> io::Error {
-    let text = format!("no connection within {limit:?}");
+    let text = format!("connection timed out after {limit:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
 }

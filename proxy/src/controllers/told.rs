@@ -37,7 +37,10 @@ impl Told {
     pub(super) fn kept_in(file: PathBuf) -> Self {
         let text = files::read(&file, MEMBERS).unwrap_or_else(|error| {
             let error = &error as &dyn Error;
-            warn!(error, "only controllers that were named are known");
+            warn!(
+                error,
+                "cannot read the saved list of controllers; using only the configured ones"
+            );
             None
         });
         let stored = text.is_some();
@@ -94,7 +97,7 @@ impl Told {
                 && is_new
             {
                 let error = &error as &dyn Error;
-                warn!(error, "which controllers there are is not stored yet");
+                warn!(error, "cannot save the list of controllers");
             }
         });
     }

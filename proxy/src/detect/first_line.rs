@@ -9,7 +9,7 @@ const VERSION: &[u8] = b"HTTP/";
 
 /// Why a connection is cut whose first line is a request's after all.
 #[derive(Debug, thiserror::Error)]
-#[error("a request that did not look like one")]
+#[error("detected an HTTP request on a connection that was classified as opaque")]
 pub struct HiddenRequest;
 
 /// How far the line has come, as two kinds of servers read it. However long it is, nothing of it is kept.

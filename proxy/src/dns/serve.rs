@@ -42,7 +42,7 @@ const PACKET: usize = 8_192;
 /// An address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on {address} for DNS ({transport}); is another program there? Set listen.dns to a free address, or to [] for none"
+    "cannot listen on {address} for DNS ({transport}); check whether another process uses the address, or set listen.dns to a free one, or to [] to disable DNS"
 )]
 pub struct BindError {
     address: SocketAddr,
@@ -74,12 +74,12 @@ pub async fn start(
     for bind in binds {
         match sockets(bind.address, kept).await {
             Ok((udp, tcp)) => {
-                info!(address = %bind.address, "answering DNS");
+                info!(address = %bind.address, "listening for DNS queries");
                 tasks.vital("dns over udp", server.clone().serve_udp(udp));
                 tasks.vital("dns over tcp", server.clone().serve_tcp(tcp));
             }
             Err(error) if !bind.required => {
-                warn!(address = %bind.address, error = %error.source, "no DNS here");
+                warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
             }
             Err(error) => return Err(error),
         }

@@ -150,10 +150,7 @@ mod tests {
         let ask = || probes.ask("/probe/app/readiness").unwrap();
         let all = futures_util::future::join_all([ask(), ask(), ask()]).await;
         for answer in all {
-            assert_eq!(
-                answer.unwrap_err().as_ref(),
-                "it did not answer within 200ms"
-            );
+            assert_eq!(answer.unwrap_err().as_ref(), "timed out after 200ms");
         }
         drop(listener.accept().await.unwrap());
         let more = tokio::time::timeout(Duration::from_millis(20), listener.accept());

@@ -21,7 +21,7 @@ pub fn behind_envoy(
     let initial = application.borrow_and_update().clone();
     let (health, receiver) = watch::channel(initial);
     let stopping = tasks.stopping();
-    tasks.vital("health of Envoy", async move {
+    tasks.vital("Envoy health check", async move {
         tokio::select! {
             () = stopping.cancelled() => {}
             () = keep(places, application, health) => {}
@@ -43,9 +43,9 @@ async fn keep(
         match (was_gone, is_gone) {
             (false, true) => warn!(
                 ?places,
-                "Envoy does not listen any more; the workload is not healthy without it"
+                "Envoy stopped listening; marking the workload unhealthy"
             ),
-            (true, false) => info!(?places, "Envoy listens again"),
+            (true, false) => info!(?places, "Envoy is listening again"),
             _ => {}
         }
         let mut now = application.borrow_and_update().clone();

@@ -84,7 +84,7 @@ impl Drop for Group {
         if let Some(group) = group
             && let Err(error) = kill_process_group(group, Signal::KILL)
         {
-            tracing::debug!(%error, "a health check's command was gone before it was killed");
+            tracing::debug!(%error, "health check command exited before it could be killed");
         }
     }
 }
@@ -158,15 +158,15 @@ mod tests {
     #[tokio::test]
     async fn the_exit_code_decides_and_the_last_line_says_why() {
         check(&shell("echo up"), "healthy").await;
-        check(&shell("exit 3"), "the command ended with exit status: 3").await;
+        check(&shell("exit 3"), "the command failed with exit status: 3").await;
         let script = "echo begin; echo 'no database' >&2; echo; exit 1";
-        let expected = "the command ended with exit status: 1; it said: no database";
+        let expected = "the command failed with exit status: 1; output: no database";
         check(&shell(script), expected).await;
         let script = "kill -9 $$";
-        let expected = "the command ended with signal: 9 (SIGKILL)";
+        let expected = "the command failed with signal: 9 (SIGKILL)";
         check(&shell(script), expected).await;
         let missing = ["/nowhere/at-all".to_owned()];
-        let expected = "the command cannot be started: No such file or directory (os error 2)";
+        let expected = "cannot start the command: No such file or directory (os error 2)";
         check(&missing, expected).await;
     }
 
@@ -174,7 +174,7 @@ mod tests {
     async fn a_name_is_found_in_the_path_and_words_stay_words() {
         check(&["true".to_owned()], "healthy").await;
         let words = ["sh", "-c", "echo \"$1\"; exit 1", "-", "$(echo x); a b"];
-        let expected = "the command ended with exit status: 1; it said: $(echo x); a b";
+        let expected = "the command failed with exit status: 1; output: $(echo x); a b";
         check(&words.map(str::to_owned), expected).await;
     }
 
@@ -183,7 +183,7 @@ mod tests {
         // Cargo sets this for every test.
         assert!(std::env::var_os("CARGO_MANIFEST_DIR").is_some());
         let script = "echo \"$CARGO_MANIFEST_DIR$HOME|$PATH|$PWD\"; exit 1";
-        let expected = format!("the command ended with exit status: 1; it said: |{PATH}|/");
+        let expected = format!("the command failed with exit status: 1; output: |{PATH}|/");
         check(&shell(script), &expected).await;
     }
 
@@ -191,7 +191,7 @@ mod tests {
     async fn a_flood_of_output_is_read_and_not_kept() {
         // More than a pipe holds, with the word at its end.
         let script = "head -c 1000000 /dev/zero | tr '\\0' x; echo; echo 'the end'; exit 1";
-        let expected = "the command ended with exit status: 1; it said: the end";
+        let expected = "the command failed with exit status: 1; output: the end";
         check(&shell(script), expected).await;
         let mut tail = Tail::default();
         tail.push(&vec![b'x'; 3 * KEPT]);

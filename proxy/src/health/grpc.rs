@@ -166,13 +166,13 @@ mod tests {
         tokio::spawn(server.serve_with_incoming(incoming));
         for (service, expected) in [
             ("", "healthy"),
-            ("shop.Orders", "it says NOT_SERVING"),
-            ("shop.Old", "it says UNKNOWN"),
+            ("shop.Orders", "the gRPC health status is NOT_SERVING"),
+            ("shop.Old", "the gRPC health status is UNKNOWN"),
             // A status that nobody has defined yet reads as the first.
-            ("shop.New", "it says UNKNOWN"),
+            ("shop.New", "the gRPC health status is UNKNOWN"),
             (
                 "shop.None",
-                "its health service does not know \"shop.None\"",
+                "the gRPC health service does not know the service \"shop.None\"",
             ),
         ] {
             assert_eq!(outcome(address, service).await, expected, "of {service:?}");
@@ -184,7 +184,8 @@ mod tests {
         let (address, incoming) = listen().await;
         let server = Transport::builder().add_routes(Routes::default());
         tokio::spawn(server.serve_with_incoming(incoming));
-        let expected = "it has no health service (grpc.health.v1.Health)";
+        let expected =
+            "the application does not implement the gRPC health service (grpc.health.v1.Health)";
         assert_eq!(outcome(address, "").await, expected);
     }
 
@@ -193,7 +194,10 @@ mod tests {
         let (address, incoming) = listen().await;
         drop(incoming);
         let found = outcome(address, "").await;
-        assert!(found.starts_with("it cannot be asked: "), "{found}");
+        assert!(
+            found.starts_with("cannot reach the application: "),
+            "{found}"
+        );
         assert!(found.contains("refused"), "{found}");
     }
 }

@@ -14,29 +14,29 @@ const STATUS_LINE: usize = 1_024;
 /// The application does not serve.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
-    #[error("it cannot be asked: {0}")]
+    #[error("cannot reach the application: {0}")]
     Io(#[from] io::Error),
-    #[error("it answered with status {0}")]
+    #[error("the application returned status {0}")]
     Status(u16),
-    #[error("it answered with something else than HTTP")]
+    #[error("the response is not HTTP")]
     NotHttp,
-    #[error("it redirects more than {0} times")]
+    #[error("more than {0} redirects")]
     Redirects(usize),
-    #[error("it did not answer within {0:?}")]
+    #[error("timed out after {0:?}")]
     Timeout(Duration),
-    #[error("it cannot be asked: {}", innermost(.0))]
+    #[error("cannot reach the application: {}", innermost(.0))]
     Connect(tonic::transport::Error),
-    #[error("it says {0}")]
+    #[error("the gRPC health status is {0}")]
     NotServing(&'static str),
-    #[error("it has no health service (grpc.health.v1.Health)")]
+    #[error("the application does not implement the gRPC health service (grpc.health.v1.Health)")]
     NoHealthService,
-    #[error("its health service does not know {0:?}")]
+    #[error("the gRPC health service does not know the service {0:?}")]
     NoSuchService(String),
-    #[error("its health service answered: {text} ({code:?})")]
+    #[error("the gRPC health check failed: {text} ({code:?})")]
     Refused { code: tonic::Code, text: String },
-    #[error("the command cannot be started: {0}")]
+    #[error("cannot start the command: {0}")]
     Start(io::Error),
-    #[error("the command ended with {status}{}{said}", if .said.is_empty() { "" } else { "; it said: " })]
+    #[error("the command failed with {status}{}{said}", if .said.is_empty() { "" } else { "; output: " })]
     Exit { status: ExitStatus, said: String },
 }
 
@@ -115,9 +115,13 @@ mod tests {
     async fn the_status_decides() {
         check("HTTP/1.1 200 OK\r\n\r\n", "healthy").await;
         check("HTTP/1.0 302 Found\r\n\r\n", "healthy").await;
-        check("HTTP/1.1 503 No\r\n\r\n", "it answered with status 503").await;
-        check("SSH-2.0-x\r\n", "it answered with something else than HTTP").await;
-        check("", "it answered with something else than HTTP").await;
+        check(
+            "HTTP/1.1 503 No\r\n\r\n",
+            "the application returned status 503",
+        )
+        .await;
+        check("SSH-2.0-x\r\n", "the response is not HTTP").await;
+        check("", "the response is not HTTP").await;
     }
 
     #[tokio::test]

@@ -358,7 +358,7 @@ impl Application {
         let sender = match &self.dial {
             Dial::Plain(_) => {
                 let stream = self.connect().await.map_err(|error| {
-                    tracing::debug!(%error, "no connection");
+                    tracing::debug!(%error, "cannot connect to the application");
                     Failure::Connect
                 })?;
                 self.begin(stream, None).await?
@@ -394,7 +394,7 @@ impl Application {
         let (send, connection) = handshake.map_err(|_| Failure::Connect)?;
         self.tasks.spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "an HTTP/1 connection ended");
+                tracing::debug!(%error, "HTTP/1 connection closed");
             }
         });
         Ok(Sender {

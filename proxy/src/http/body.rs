@@ -29,19 +29,19 @@ const UNWANTED: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// On an HTTP/1 connection.
-    #[error("the HTTP/1 message broke off")]
+    #[error("the HTTP/1 message was interrupted")]
     Http1(#[from] hyper::Error),
     /// On an HTTP/2 stream.
-    #[error("the HTTP/2 stream broke off")]
+    #[error("the HTTP/2 stream was interrupted")]
     Http2(#[from] h2::Error),
     /// On an upgraded connection.
-    #[error("the upgraded connection broke off")]
+    #[error("the upgraded connection was interrupted")]
     Upgraded(#[from] std::io::Error),
     /// The request is being sent again, from its beginning.
-    #[error("the request is sent anew")]
+    #[error("the request is being retried")]
     SentAnew,
     /// The route's time is over.
-    #[error("the route's timeout ended the response")]
+    #[error("the route timeout expired during the response")]
     TimedOut,
 }
 

@@ -14,10 +14,10 @@ const COPIED: usize = 64 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Uncopied {
     /// More than is kept.
-    #[error("the body is too large to be copied")]
+    #[error("the body is too large to copy")]
     TooLarge,
     /// It was not read to its end.
-    #[error("the body broke off")]
+    #[error("the body was interrupted")]
     BrokenOff,
 }
 

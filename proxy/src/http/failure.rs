@@ -102,27 +102,33 @@ impl Failure {
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::NoRoute => ("no_route", "no route matches this request"),
-            Self::NoBackend => (
-                "no_backend",
-                "the route leads to a service that does not exist",
-            ),
-            Self::NoEndpoint => ("no_endpoint", "the service has no endpoint"),
+            Self::NoBackend => ("no_backend", "the route's backend service does not exist"),
+            Self::NoEndpoint => ("no_endpoint", "the service has no endpoints"),
             Self::NoDestination => (
                 "no_destination",
-                "the destination does not exist (any more)",
+                "the destination does not exist or was removed",
             ),
             Self::Connect => ("connect", "cannot connect to the endpoint"),
-            Self::Tls => ("tls", "the connection to the endpoint could not be secured"),
+            Self::Tls => ("tls", "cannot establish mTLS with the endpoint"),
             Self::Refused | Self::Unseen => ("refused", "the endpoint refused the stream"),
-            Self::Reset => ("reset", "the exchange broke off before the response"),
-            Self::Timeout => ("timeout", "no response in time"),
-            Self::Overloaded => ("overloaded", "the service is at its limit"),
+            Self::Reset => (
+                "reset",
+                "the connection or stream was reset before the response",
+            ),
+            Self::Timeout => ("timeout", "the request timed out"),
+            Self::Overloaded => (
+                "overloaded",
+                "the service's request limit is reached (circuit breaker)",
+            ),
             Self::Denied => (
                 "denied",
-                "the policy of the destination refuses this request",
+                "the request is denied by the destination's policy",
             ),
-            Self::BadRequest => ("bad_request", "the request cannot be carried"),
-            Self::NotHttp => ("not_http", "bytes that are not HTTP on a port that is"),
+            Self::BadRequest => (
+                "bad_request",
+                "the request is invalid and cannot be forwarded",
+            ),
+            Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
         }
     }
 

@@ -112,7 +112,7 @@ async fn with_body(
 ) -> Result<Response<h2::RecvStream>, h2::Error> {
     let sent = |sent: Result<(), wire::SendError>| {
         if let Err(error) = sent {
-            tracing::debug!(%error, "a request body was not sent whole");
+            tracing::debug!(%error, "cannot send the complete request body");
         }
     };
     let answered = tokio::select! {
@@ -161,7 +161,7 @@ pub(super) fn unreachable(error: &DialError) -> Failure {
         // Another endpoint may have room.
         DialError::Full => Failure::Refused,
         DialError::Connect(_) | DialError::Http2 { .. } => {
-            tracing::debug!(%error, "no connection");
+            tracing::debug!(%error, "cannot connect to the endpoint");
             Failure::Connect
         }
     }
@@ -182,7 +182,7 @@ fn failed(error: &h2::Error) -> Failure {
         Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unseen,
         Some(reason) if u32::from(reason) == wire::UNSEEN => Failure::Unseen,
         _ => {
-            tracing::debug!(%error, "an exchange broke off");
+            tracing::debug!(%error, "request failed before the response");
             Failure::Reset
         }
     }

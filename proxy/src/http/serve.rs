@@ -130,7 +130,7 @@ async fn serve_http1_of<I, H>(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "an HTTP/1 connection ended");
+        tracing::debug!(%error, "HTTP/1 connection closed");
     }
 }
 
@@ -266,7 +266,7 @@ async fn serve_http2_of<I, H>(
     let answering = |stream| answer_http2(&handler, &last, stream);
     let ended = wire::serve(io, client, work, ending, answering).await;
     if let Err(error) = ended {
-        tracing::debug!(%error, "an HTTP/2 connection ended");
+        tracing::debug!(%error, "HTTP/2 connection closed");
     }
 }
 
@@ -334,7 +334,7 @@ pub async fn answer(
         let mut go_ahead = Response::new(());
         *go_ahead.status_mut() = StatusCode::CONTINUE;
         if let Err(error) = respond.send_informational(go_ahead) {
-            tracing::debug!(%error, "a client was gone before it was told to go ahead");
+            tracing::debug!(%error, "client disconnected before 100 Continue was sent");
         }
     }
     let answered = tokio::select! {
@@ -378,6 +378,6 @@ async fn send(mut respond: SendResponse<Bytes>, response: Response<Body>) {
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = sent {
-        tracing::debug!(error, "a response was not sent whole");
+        tracing::debug!(error, "cannot send the complete response");
     }
 }

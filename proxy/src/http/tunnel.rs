@@ -21,13 +21,13 @@ pub enum TunnelError {
     #[error("the stream failed")]
     Stream(#[from] h2::Error),
     /// By its rules.
-    #[error("the peer refused the stream: {0}")]
+    #[error("the peer rejected the stream: {0}")]
     Refused(String),
     /// The application is not there, or has no time.
-    #[error("the peer's application did not take it: {0}")]
+    #[error("the peer's application did not accept the connection: {0}")]
     Unserved(String),
     /// Its proxy says nothing.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     TimedOut(Duration),
 }
 
@@ -38,7 +38,7 @@ impl TunnelError {
             Self::Dial(error) => mesh::unreachable(error),
             Self::Refused(_) => Failure::Denied,
             Self::Stream(_) | Self::Unserved(_) | Self::TimedOut(_) => {
-                tracing::debug!(error = %self, "no connection");
+                tracing::debug!(error = %self, "cannot open a tunnel to the endpoint");
                 Failure::Connect
             }
         }

@@ -76,7 +76,7 @@ impl Pending {
         let io = match self.upgrade.await {
             Ok(io) => TokioIo::new(io),
             Err(error) => {
-                tracing::debug!(%error, "an upgrade did not happen");
+                tracing::debug!(%error, "HTTP upgrade failed");
                 return;
             }
         };
@@ -108,7 +108,7 @@ impl Pending {
             }
         }
         if let Err(error) = write.shutdown().await {
-            tracing::debug!(%error, "an upgraded connection was gone before it was ended");
+            tracing::debug!(%error, "cannot shut down an upgraded connection");
         }
     }
 }

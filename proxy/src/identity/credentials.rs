@@ -184,7 +184,7 @@ fn trust(roots: &[CertificateDer<'static>]) -> RootCertStore {
     let mut store = RootCertStore::empty();
     let (_, unusable) = store.add_parsable_certificates(roots.iter().cloned());
     if unusable > 0 {
-        tracing::warn!(unusable, "trust roots that cannot be read are left out");
+        tracing::warn!(unusable, "ignoring trust roots that cannot be parsed");
     }
     store
 }

@@ -28,7 +28,7 @@ const SKEW_ALARM: Duration = Duration::from_secs(2);
 pub enum JoinFailure {
     /// The token is expired, used, revoked or unknown.
     #[error(
-        "the controller at {controller} refused the join token `{token}`: {reason}; make a new one with `maille token create`"
+        "controller {controller} rejected the join token `{token}`: {reason}; create a new one with `maille token create`"
     )]
     Token {
         /// Who refused.
@@ -40,7 +40,7 @@ pub enum JoinFailure {
     },
     /// Somebody else answers at the controllers' addresses, or the token is another mesh's.
     #[error(
-        "no root that the controller at {controller} serves has the hash in the join token; the token is another mesh's or older than this mesh's root, or somebody else answers there. Make a new one with `maille token create`"
+        "no root certificate of controller {controller} matches the hash in the join token: the token is for another mesh, or predates the current root CA, or another server is listening at that address; create a new token with `maille token create`"
     )]
     Roots {
         /// Who served them.
@@ -58,18 +58,18 @@ pub enum IssueError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The controller answered with an error.
-    #[error("the controller at {controller} did not issue a certificate: {}", .source.message())]
+    #[error("controller {controller} did not issue a certificate: {}", .status.message())]
     Call {
         /// Which one.
         controller: HostPort,
-        /// Its answer.
-        source: Status,
+        /// Its answer. Not the error's `source`, which would repeat the message in logs.
+        status: Status,
     },
     /// No key could be made.
     #[error(transparent)]
     Key(#[from] KeyError),
     /// What came is not what was asked for.
-    #[error("the controller at {controller} issued {found}, not {expected}")]
+    #[error("controller {controller} issued a certificate for {found} instead of {expected}")]
     Identity {
         /// Which one.
         controller: HostPort,
@@ -88,14 +88,14 @@ impl IssueError {
     pub(super) fn refused(&self) -> bool {
         match self {
             Self::Join(_) => true,
-            Self::Call { source, .. } => refused(source),
+            Self::Call { status, .. } => refused(status),
             _ => false,
         }
     }
 
     /// Whether the controller says that nothing has proved who asks: something else may.
     pub(super) fn unproved(&self) -> bool {
-        matches!(self, Self::Call { source, .. } if source.code() == Code::Unauthenticated)
+        matches!(self, Self::Call { status, .. } if status.code() == Code::Unauthenticated)
     }
 }
 
@@ -139,10 +139,10 @@ pub(super) async fn join(
     };
     let issued = certify(controller, tls, request, wanted, key).await;
     issued.map_err(|error| match error {
-        IssueError::Call { controller, source } if refused(&source) => JoinFailure::Token {
+        IssueError::Call { controller, status } if refused(&status) => JoinFailure::Token {
             controller,
             token: token.id.clone(),
-            reason: source.message().to_owned(),
+            reason: status.message().to_owned(),
         }
         .into(),
         other => other,
@@ -199,9 +199,9 @@ async fn fetch_roots(
 ) -> Result<Vec<CertificateDer<'static>>, IssueError> {
     let channel = connect(controller, credentials::fetching_roots()).await?;
     let call = async { IdentityClient::new(channel).bundle(BundleRequest {}).await };
-    let bundle = limited(call).await.map_err(|source| IssueError::Call {
+    let bundle = limited(call).await.map_err(|status| IssueError::Call {
         controller: controller.clone(),
-        source,
+        status,
     })?;
     let vouched = |root: &Bytes| {
         let hash = digest(&SHA256, root);
@@ -227,9 +227,9 @@ async fn certify(
     let channel = connect(controller, tls).await?;
     let asked = SystemTime::now();
     let call = async { IdentityClient::new(channel).certify(request).await };
-    let issued = limited(call).await.map_err(|source| IssueError::Call {
+    let issued = limited(call).await.map_err(|status| IssueError::Call {
         controller: controller.clone(),
-        source,
+        status,
     })?;
     let issued = issued.into_inner();
     warn_of_skew(controller, asked, issued.server_time_millis);
@@ -239,7 +239,7 @@ async fn certify(
 async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     match tokio::time::timeout(CALL_LIMIT, call).await {
         Ok(answer) => answer,
-        Err(_) => Err(Status::deadline_exceeded("it did not answer in time")),
+        Err(_) => Err(Status::deadline_exceeded("the request timed out")),
     }
 }
 
@@ -284,7 +284,7 @@ fn warn_of_skew(controller: &HostPort, asked: SystemTime, server_millis: i64) {
     let server = UNIX_EPOCH + Duration::from_millis(server_millis);
     let skew = skew(asked, SystemTime::now(), server);
     if skew > SKEW_ALARM {
-        warn!(%controller, ?skew, "the clocks differ; certificates depend on them, set the time by NTP on both hosts");
+        warn!(%controller, ?skew, "clock skew between this host and the controller can invalidate certificates; synchronize both clocks with NTP");
     }
 }
 

@@ -13,7 +13,7 @@ pub struct PrivateKey {
 
 /// The key cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {doing} the workload's key")]
+#[error("cannot {doing} the workload's private key")]
 pub struct KeyError {
     doing: &'static str,
     source: rcgen::Error,
@@ -26,7 +26,7 @@ fn failed(doing: &'static str) -> impl FnOnce(rcgen::Error) -> KeyError {
 impl PrivateKey {
     /// Draws a new one.
     pub fn generate() -> Result<Self, KeyError> {
-        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed("make"))?;
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed("generate"))?;
         Ok(Self::from_pkcs8(pair.serialize_der()))
     }
 

@@ -29,12 +29,12 @@ pub struct Projected {
 enum Unmounted {
     #[error("cannot read {path}")]
     File { path: PathBuf, source: io::Error },
-    #[error("{path} holds no token")]
+    #[error("{path} contains no token")]
     NoToken { path: PathBuf },
-    #[error("{path} is no PEM")]
+    #[error("{path} is not valid PEM")]
     Pem { path: PathBuf, source: pem::Error },
     #[error(
-        "{path} holds no certificate; the controller that leads writes the ConfigMap `maille-roots` into each namespace"
+        "{path} contains no certificate; check the ConfigMap `maille-roots`, which the leader controller writes to each namespace"
     )]
     NoRoots { path: PathBuf },
 }
@@ -85,7 +85,10 @@ impl Projected {
             match joined {
                 Ok(issued) => return Some(issued),
                 Err(error) => {
-                    warn!(error = &*error as &dyn Error, "no certificate yet");
+                    warn!(
+                        error = &*error as &dyn Error,
+                        "cannot get a certificate yet; retrying"
+                    );
                     trouble.send_replace(Some(error.to_string()));
                 }
             }

@@ -56,14 +56,14 @@ pub struct Settings {
 pub enum IdentityError {
     /// Neither a stored certificate nor a token.
     #[error(
-        "there is no certificate in {directory} and no join token; make one with `maille token create` and set joinToken or joinTokenFile"
+        "there is no certificate in {directory} and no join token; create a token with `maille token create` and set joinToken or joinTokenFile"
     )]
     NoToken {
         /// Where was looked.
         directory: PathBuf,
     },
     /// The token or the certificate names somebody else.
-    #[error("the {what} is for {identity}; the configuration says {expected}")]
+    #[error("the {what} is for {identity}, but the configuration requires {expected}")]
     Mismatch {
         /// `join token` or `stored certificate`.
         what: &'static str,
@@ -144,10 +144,10 @@ pub fn start(
     let valid = current.clone().filter(|current| now() < current.not_after);
     match (&valid, &current) {
         (Some(valid), _) => {
-            info!(identity = %valid.identity, not_after = valid.not_after, "a stored certificate is in force");
+            info!(identity = %valid.identity, not_after = %rfc3339(valid.not_after), "using the stored certificate");
         }
         (None, Some(ended)) => {
-            info!(identity = %ended.identity, not_after = ended.not_after, "the stored certificate has ended; a controller may still renew it");
+            info!(identity = %ended.identity, not_after = %rfc3339(ended.not_after), "the stored certificate has expired; a controller may still renew it");
         }
         (None, None) => {}
     }
@@ -180,7 +180,7 @@ fn load(stored: &Stored, settings: &Settings) -> Option<Credentials> {
         Err(error) => {
             warn!(
                 error = &error as &dyn std::error::Error,
-                "what was stored of the identity is not used"
+                "cannot load the stored identity; ignoring it"
             );
             return None;
         }
@@ -189,7 +189,7 @@ fn load(stored: &Stored, settings: &Settings) -> Option<Credentials> {
     match check(&loaded.identity, "stored certificate", settings) {
         Ok(_) => Some(loaded),
         Err(error) => {
-            warn!(%error, "the stored certificate is not used");
+            warn!(%error, "ignoring the stored certificate");
             None
         }
     }
@@ -317,7 +317,7 @@ impl Keeper {
         (parts.roots, parts.roots_version) = (told.roots, told.version);
         match Credentials::new(parts) {
             Ok(changed) => {
-                info!(roots = changed.roots.len(), "the trust roots have changed");
+                info!(roots = changed.roots.len(), "trust roots updated");
                 self.put_in_force(changed).await
             }
             Err(error) => {
@@ -331,7 +331,7 @@ impl Keeper {
     fn report(&self, error: &CredentialError) {
         warn!(
             error = error as &dyn std::error::Error,
-            "the new trust roots cannot be used; the old ones stay"
+            "cannot use the new trust roots; keeping the previous ones"
         );
     }
 
@@ -350,11 +350,11 @@ impl Keeper {
                 match issue::renew(&controller, current, ended, &wanted, &key).await {
                     Ok(issued) => return Ok(issued),
                     Err(error) => {
-                        let so_far = if ended { "has ended and " } else { "" };
+                        let so_far = if ended { "expired " } else { "" };
                         warn!(
                             error = &error as &dyn std::error::Error,
-                            not_after = current.not_after,
-                            "the certificate {so_far}is not renewed yet"
+                            not_after = %rfc3339(current.not_after),
+                            "cannot renew the {so_far}certificate yet"
                         );
                         if error.refused() {
                             refusal = Some(error.to_string());
@@ -410,7 +410,7 @@ impl Keeper {
             Err(error) => {
                 warn!(
                     error = &error as &dyn std::error::Error,
-                    "the certificate is not stored yet; a restart will need a controller"
+                    "cannot save the certificate; a restart will need a reachable controller"
                 );
                 Some(Instant::now() + self.store_pause.pause())
             }
@@ -423,9 +423,9 @@ impl Keeper {
         self.store(&credentials).await;
         info!(
             identity = %credentials.identity,
-            not_after = credentials.not_after,
-            renew_at = credentials.renew_at,
-            "a certificate is in force"
+            not_after = %rfc3339(credentials.not_after),
+            renew_at = %rfc3339(credentials.renew_at),
+            "using a new certificate"
         );
         self.publish.send_replace(Some(Arc::clone(&credentials)));
         credentials
@@ -458,6 +458,12 @@ fn later_roots(snapshot: &Snapshot, current: &Credentials, unusable: MeshVersion
     let is_later = version > current.roots_version.max(unusable);
     let is_good = now() < current.not_after;
     (is_other && is_later && is_good).then_some(Told { roots, version })
+}
+
+/// Formats Unix seconds for the log. A time that is out of range stays a number.
+fn rfc3339(seconds: i64) -> String {
+    jiff::Timestamp::from_second(seconds)
+        .map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }
 
 /// Seconds since the epoch, as certificates say when they end.

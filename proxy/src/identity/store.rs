@@ -21,7 +21,7 @@ pub enum StoreError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The file is whole and its content is not ours.
-    #[error("{path} holds something else than an identity")]
+    #[error("cannot decode the identity in {path}")]
     Content {
         /// Which file.
         path: PathBuf,
@@ -29,7 +29,7 @@ pub enum StoreError {
         source: prost::DecodeError,
     },
     /// Key, certificate and roots do not fit together.
-    #[error("the identity in {path} cannot be used")]
+    #[error("the identity in {path} is not usable")]
     Unusable {
         /// Which file.
         path: PathBuf,

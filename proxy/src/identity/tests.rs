@@ -285,7 +285,7 @@ async fn a_used_token_ends_the_proxy_with_the_controllers_words() {
         .push(world.token().to_string());
     let failure = world.start(Some(world.token())).failure().await;
     assert!(
-        failure.contains("refused the join token `t1`: the token was used"),
+        failure.contains("rejected the join token `t1`: the token was used"),
         "{failure}"
     );
 }
@@ -321,7 +321,7 @@ async fn one_of_several_says_what_it_needs_and_takes_the_token_that_comes() {
     };
     wait("no right to read it").await;
     *lying.0.lock().unwrap() = Ok(None);
-    wait("no join token; make one with").await;
+    wait("no join token; create a token with").await;
     *lying.0.lock().unwrap() = Ok(Some(used));
     wait("the token was used").await;
     let other = JoinToken {
@@ -382,7 +382,7 @@ async fn a_pod_waits_for_what_is_mounted_and_reads_it_anew_at_each_try() {
     wait("cannot read").await;
     std::fs::write(&token, "projected-1\n").unwrap();
     std::fs::write(&roots, "").unwrap();
-    wait("holds no certificate").await;
+    wait("contains no certificate").await;
     let root = xds_api::pem::certificate(&world.fake.authority.root);
     std::fs::write(&roots, root).unwrap();
     wait("the token has expired").await;
@@ -434,7 +434,7 @@ async fn roots_with_another_hash_end_the_proxy() {
     token.roots_sha256 = vec![[0; 32]];
     let failure = world.start(Some(token)).failure().await;
     assert!(
-        failure.contains("has the hash in the join token"),
+        failure.contains("matches the hash in the join token"),
         "{failure}"
     );
     assert_eq!(world.issued(), 0);
@@ -679,7 +679,7 @@ async fn what_cannot_work_is_refused_at_the_start() {
             .to_string();
         assert!(refused.contains(expected), "{refused}");
     };
-    check(world.settings(None), "no join token; make one with");
+    check(world.settings(None), "no join token; create a token with");
     let other_namespace = Settings {
         namespace: "bank".into(),
         ..world.settings(Some(world.token()))
@@ -694,7 +694,7 @@ async fn what_cannot_work_is_refused_at_the_start() {
     };
     check(
         other_account,
-        "the configuration says spiffe://<trust domain>/ns/shop/sa/api",
+        "the configuration requires spiffe://<trust domain>/ns/shop/sa/api",
     );
     let other_domain = Settings {
         trust_domain: Some("else.test".into()),
@@ -702,7 +702,7 @@ async fn what_cannot_work_is_refused_at_the_start() {
     };
     check(
         other_domain,
-        "the configuration says trust domain else.test",
+        "the configuration requires trust domain else.test",
     );
 }
 

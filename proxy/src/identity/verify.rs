@@ -16,10 +16,10 @@ pub enum LeafError {
     #[error("the peer sent no certificate")]
     NoCertificate,
     /// It is no certificate that can be read.
-    #[error("the peer's certificate cannot be read")]
+    #[error("cannot parse the peer's certificate")]
     Unreadable,
     /// A workload's leaf has exactly one name, a SPIFFE id.
-    #[error("the peer's certificate does not hold exactly one SPIFFE id")]
+    #[error("the peer's certificate does not contain exactly one SPIFFE ID")]
     NoIdentity,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn check_identity(
     match leaf.ok_or(LeafError::NoCertificate).and_then(identity_of) {
         Ok(found) if found == expected => Ok(()),
         Ok(found) => Err(found.to_owned()),
-        Err(error) => Err(format!("a certificate without identity ({error})")),
+        Err(error) => Err(format!("a certificate without an identity ({error})")),
     }
 }
 
@@ -88,7 +88,7 @@ impl ServerCertVerifier for ExpectIdentity {
         match identity_of(end_entity) {
             Ok(found) if found == &*self.expected => Ok(ServerCertVerified::assertion()),
             Ok(found) => Err(Error::General(format!(
-                "the server is {found}, not {}",
+                "the server's identity is {found}, expected {}",
                 self.expected
             ))),
             Err(error) => Err(Error::General(error.to_string())),

@@ -56,7 +56,7 @@ impl Arrivals {
         match Way::of(&stream, &self.own) {
             Ok(Way::Mesh(ends)) => self.serve_peer(stream, ends).await,
             Ok(Way::Redirected(original)) => self.serve_redirected(stream, original).await,
-            Err(error) => tracing::debug!(%error, "a connection was gone before it was looked at"),
+            Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
 
@@ -65,7 +65,7 @@ impl Arrivals {
         let greeting = match tls::greeted(stream).await {
             Ok(greeting) => greeting,
             Err(error) => {
-                tracing::debug!(%error, "a peer was refused");
+                tracing::debug!(%error, "rejected a peer connection");
                 return self.process.metrics.handshake("server", "failed");
             }
         };
@@ -86,7 +86,10 @@ impl Arrivals {
     }
 
     fn refuse(&self, port: Option<u16>) {
-        tracing::debug!(port, "refused a connection for a port that no workload has");
+        tracing::debug!(
+            port,
+            "rejected a connection to a port that no workload declares"
+        );
         let metrics = &self.process.metrics;
         metrics.error(Direction::Inbound, "", NO_WORKLOAD);
     }

@@ -60,7 +60,7 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
     } = match accepted {
         Ok(accepted) => accepted,
         Err(error) => {
-            tracing::debug!(%error, "a peer was refused");
+            tracing::debug!(%error, "rejected a peer connection");
             return shared.metrics.handshake("server", "failed");
         }
     };
@@ -97,7 +97,7 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
         serve_stream(caller.clone(), stream)
     });
     if let Err(error) = ended.await {
-        tracing::debug!(%error, "a peer's connection ended");
+        tracing::debug!(%error, "peer connection closed");
     }
 }
 
@@ -106,7 +106,10 @@ async fn serve_stream(caller: Arc<Caller>, stream: Stream) {
     match arrive(&mut parts) {
         // The certificate was shown for another workload's port: whoever is meant has not been asked who it is.
         Some(Arrival { port, .. }) if !caller.inbound.serves(port) => {
-            tracing::debug!(port, "a peer named a port that is not this workload's");
+            tracing::debug!(
+                port,
+                "peer requested a port that this workload does not declare"
+            );
             let metrics = &caller.inbound.shared.metrics;
             metrics.error(Direction::Inbound, "", ANOTHER_WORKLOAD);
             answer(stream.respond, None, refused(Failure::Denied)).await;

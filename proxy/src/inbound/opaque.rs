@@ -14,13 +14,13 @@ use tokio::net::TcpStream;
 /// Why it does not get to the application.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TurnedAway {
-    #[error("the rules keep it out")]
+    #[error("denied by policy")]
     Denied,
-    #[error("it is not HTTP, and the port is")]
+    #[error("received non-HTTP data on an HTTP port")]
     NotHttp,
-    #[error("the application is not reached")]
+    #[error("cannot connect to the application")]
     Connect(#[source] io::Error),
-    #[error("the client was gone before it spoke")]
+    #[error("the client disconnected before sending data")]
     Client(#[from] io::Error),
 }
 
@@ -83,7 +83,7 @@ impl Opaque {
     /// It has ended, and perhaps not by itself.
     pub(super) fn ended(mut self, caller: &Caller, view: &PortView, outcome: io::Result<()>) {
         let Err(error) = outcome else { return };
-        tracing::debug!(%error, "an opaque connection broke off");
+        tracing::debug!(%error, "opaque connection failed");
         let cause = error.get_ref();
         let failure = if cause.is_some_and(|cause| cause.is::<HiddenRequest>()) {
             let metrics = &caller.inbound.shared.metrics;
@@ -133,7 +133,7 @@ impl Caller {
 
     /// One that does not get to the application.
     pub(super) fn turned_away(&self, view: &PortView, error: &TurnedAway) {
-        tracing::debug!(%error, port = view.port, "an opaque connection is turned away");
+        tracing::debug!(%error, port = view.port, "rejected an opaque connection");
         if let Some(failure) = error.failure() {
             let metrics = &self.inbound.shared.metrics;
             metrics.error(Direction::Inbound, &view.service, failure.name());

@@ -106,7 +106,7 @@ fn refuse(caller: &Caller, view: &PortView) {
         tracing::info!(
             service = &*view.service,
             client = %caller.ends.client,
-            "refused a caller without a sidecar, for `mtls` is strict here; let it in by an override in MeshSettings, or give it a sidecar"
+            "rejected a plaintext connection because `mtls` is strict; give the client a sidecar, or allow plaintext with an override in MeshSettings"
         );
     }
 }

@@ -190,7 +190,13 @@ impl PortView {
     /// Somebody is refused, or would be.
     fn noted(&self, decision: &'static str, policy: &str) {
         let peer = self.peer.as_ref().map_or("", |peer| &peer.id);
-        tracing::debug!(peer, port = self.port, policy, decision, "judged");
+        tracing::debug!(
+            peer,
+            port = self.port,
+            policy,
+            decision,
+            "authorization decision"
+        );
         let labels = AuthorizationLabels {
             decision,
             port: self.port,

@@ -1,6 +1,6 @@
 //! What an Envoy has counted, in our families and labels.
 //!
-//! Its statistics carry the names that the control plane gives to filters and clusters; `docs/envoy.md` says what becomes of which. A label that
+//! Its statistics carry the names that the control plane gives to filters and clusters; `docs/guides/envoy.md` says what becomes of which. A label that
 //! Envoy does not tell apart is `other`, as where a family is full. What is not in the table is left out.
 
 mod about;

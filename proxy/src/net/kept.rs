@@ -102,7 +102,7 @@ impl Kept {
             return;
         };
         if let Err(error) = tell(path, &format!("FDSTORE=1\nFDNAME={NAME}"), Some(socket)) {
-            tracing::warn!(%error, "systemd does not keep the sockets; connections will be refused while this proxy restarts");
+            tracing::warn!(%error, "cannot store the listening sockets with systemd; connections will be refused while this proxy restarts");
             // The start would wait for it at each further socket.
             *manager = None;
         }
@@ -116,7 +116,7 @@ pub fn tell_started() {
         return;
     };
     if let Err(error) = tell(&manager, "READY=1", None) {
-        tracing::warn!(%error, "systemd does not hear that this process has started, and may end it");
+        tracing::warn!(%error, "cannot notify systemd of startup; systemd may stop this process");
     }
 }
 

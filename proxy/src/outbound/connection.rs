@@ -104,7 +104,7 @@ pub(super) async fn serve(outbound: Arc<Outbound>, mut stream: TcpStream, name: 
     let opening = match opened {
         Ok(opening) => opening,
         Err(OpaqueError::Client(error)) => {
-            return tracing::debug!(%error, "a client was gone before it spoke");
+            return tracing::debug!(%error, "client disconnected before sending data");
         }
         Err(error) => return opaque::refuse(&outbound, &bound, stream, &error),
     };
@@ -158,11 +158,14 @@ async fn carry(
     let backends = bound.backends(&first);
     if backends.is_empty() {
         let (reason, text) = match bound.listener.named.is_empty() {
-            true => ("not_http", "bytes that are not HTTP on a port that is"),
-            false => ("no_route", "a connection that asks for no name of a route"),
+            true => ("not_http", "non-HTTP data on an HTTP port"),
+            false => ("no_route", "no route matches the TLS server name (SNI)"),
         };
         if outbound.is_news(&bound.service) {
-            tracing::info!(service = &*bound.service, "refused {text}");
+            tracing::info!(
+                service = &*bound.service,
+                "rejected an outbound connection: {text}"
+            );
         }
         let metrics = &outbound.shared.metrics;
         metrics.error(Direction::Outbound, &bound.service, reason);
@@ -180,5 +183,7 @@ async fn carry(
 
 /// Where the client always speaks first the server is never connected before it has.
 async fn never() -> Result<crate::tcp::Upstream, OpaqueError> {
-    Err(OpaqueError::Unavailable("the client speaks first"))
+    Err(OpaqueError::Unavailable(
+        "the protocol requires the client to send first",
+    ))
 }

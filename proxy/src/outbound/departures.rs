@@ -39,7 +39,7 @@ impl Departures {
         let destination = match net::original_destination(&stream) {
             Ok(destination) => destination,
             Err(error) => {
-                return tracing::debug!(%error, "a connection was gone before it was looked at");
+                return tracing::debug!(%error, "connection closed before it could be inspected");
             }
         };
         // Held as long as the connection is under way.

@@ -103,7 +103,7 @@ impl Gate {
             Ok(Owner::Gone) => Refusal::Gone,
             Ok(Owner::Unknown) => Refusal::Unknown,
             Err(error) => {
-                tracing::debug!(%error, "the kernel does not say whose a connection is");
+                tracing::debug!(%error, "cannot determine the user that owns a connection");
                 Refusal::Unknown
             }
         };
@@ -132,7 +132,7 @@ impl Gate {
             Ok(Owner::Gone) => Refusal::Gone,
             Ok(Owner::Unknown) => return true,
             Err(error) => {
-                tracing::debug!(%error, "the kernel does not say whose a connection is");
+                tracing::debug!(%error, "cannot determine the user that owns a connection");
                 Refusal::Unknown
             }
         };
@@ -152,7 +152,7 @@ impl Gate {
                 .names
                 .get(*place)
                 .map_or("another workload", |name| name);
-            let text = format!("{other} of this host listens there");
+            let text = format!("{other} on this host already listens on that address");
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
         *times += 1;
@@ -165,12 +165,12 @@ impl Gate {
         self.metrics.error(Direction::Outbound, "", reason);
         match refusal {
             Refusal::Unclaimed(uid) if self.pace.due(uid, Instant::now()) => {
-                tracing::warn!(uid, %destination, "refused connections of a user that no workload names; add it to a workload's users if they are its");
+                tracing::warn!(uid, %destination, "rejected connections from a user that belongs to no workload; to allow them, add the user to a workload's users");
             }
             Refusal::Another(uid) if self.pace.due(uid, Instant::now()) => {
-                tracing::warn!(uid, listener = %destination, "refused connections of another workload's user to an explicit listener");
+                tracing::warn!(uid, listener = %destination, "rejected connections to an explicit listener from a user of another workload");
             }
-            _ => tracing::debug!(%destination, reason, "refused"),
+            _ => tracing::debug!(%destination, reason, "rejected an outbound connection"),
         }
     }
 

@@ -45,14 +45,14 @@ pub(super) async fn connect(
     let cluster = cluster.ok_or(OpaqueError::Unavailable("the service does not exist"))?;
     let permit = cluster
         .connection()
-        .map_err(|_| OpaqueError::Unavailable("maxConnections is reached"))?;
+        .map_err(|_| OpaqueError::Unavailable("the maxConnections limit is reached"))?;
     let limit = cluster.connect_timeout();
     let mut tried = Tried::new();
     let mut settled = false;
     loop {
         let lease = cluster
             .pick(Instant::now(), key, &tried)
-            .ok_or(OpaqueError::Unavailable("the service has no endpoint"))?;
+            .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
         let connected = lease
             .state
             .kept
@@ -79,7 +79,7 @@ pub(super) async fn connect(
                         return Err(error);
                     }
                 }
-                tracing::debug!(%error, endpoint = %lease.state.endpoint.address, "trying another");
+                tracing::debug!(%error, endpoint = %lease.state.endpoint.address, "cannot connect to the endpoint; trying another");
             }
         }
     }
@@ -140,7 +140,7 @@ pub(super) async fn carry(
     )
     .await
     {
-        tracing::debug!(%error, service = &*bound.service, "a connection broke off");
+        tracing::debug!(%error, service = &*bound.service, "outbound connection failed");
     }
 }
 
@@ -148,7 +148,10 @@ pub(super) async fn carry(
 pub(super) fn refuse(outbound: &Outbound, bound: &Bound, client: TcpStream, error: &OpaqueError) {
     if outbound.is_news(&bound.service) {
         let error = describe(error);
-        tracing::info!(service = &*bound.service, "no connection: {error}");
+        tracing::info!(
+            service = &*bound.service,
+            "cannot connect to the service: {error}"
+        );
     }
     outbound
         .shared
@@ -174,6 +177,6 @@ pub(super) async fn pass(shared: &Shared, client: TcpStream, upstream: TcpStream
         std::future::pending(),
     );
     if let Err(error) = relayed.await {
-        tracing::debug!(%error, "a connection out of the mesh broke off");
+        tracing::debug!(%error, "connection to a destination outside the mesh failed");
     }
 }

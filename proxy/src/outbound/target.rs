@@ -51,7 +51,7 @@ pub(super) enum OpaqueError {
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Tunnel(#[from] TunnelError),
-    #[error("the client is gone")]
+    #[error("the client disconnected")]
     Client(#[from] std::io::Error),
     #[error("{0}")]
     Unavailable(&'static str),

@@ -46,7 +46,7 @@ impl Outbound {
                     Err(error) => {
                         shut.push(format!("cannot listen on {}: {error}", upstream.listen));
                         let target = &*upstream.target;
-                        tracing::warn!(%error, listen = %upstream.listen, target, "cannot listen; trying again");
+                        tracing::warn!(%error, listen = %upstream.listen, target, "cannot open an explicit listener; retrying");
                     }
                 }
             }

@@ -136,7 +136,7 @@ async fn a_live_connection_is_judged_by_the_rules_that_hold_now() {
             .unwrap();
         let mut answer = Vec::new();
         while !answer.ends_with(b"URI=spiffe://mesh.test/ns/demo/sa/web\n")
-            && !answer.ends_with(b"refuses this request\n")
+            && !answer.ends_with(b"denied by the destination's policy\n")
         {
             assert!(client.read_buf(&mut answer).await.unwrap() > 0);
         }

@@ -133,7 +133,7 @@ fn generation() -> u64 {
 enum CallError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the controller answered: {} ({:?})", .0.message(), .0.code())]
+    #[error("the controller returned an error: {} ({:?})", .0.message(), .0.code())]
     Status(Status),
 }
 
@@ -218,13 +218,13 @@ impl Lease {
         let lost = error.is_lost();
         let report = error as &dyn std::error::Error;
         if lost {
-            info!("the lease has ended; registering again");
+            info!("registration lease expired; registering again");
         } else if self.agreed {
-            warn!(error = report, "the registration is not renewed yet");
+            warn!(error = report, "cannot renew the registration; retrying");
         } else {
             warn!(
                 error = report,
-                "the workload is not registered yet as it is now"
+                "cannot register the workload's current state; retrying"
             );
         }
         match self.agreed && !lost {
@@ -305,7 +305,10 @@ impl Lease {
         }
         let answer = limited(client.renew(request)).await?.into_inner();
         self.hear(&answer.controllers);
-        debug!(lease_seconds = answer.lease_seconds, "the lease is renewed");
+        debug!(
+            lease_seconds = answer.lease_seconds,
+            "registration lease renewed"
+        );
         Ok(Duration::from_secs(answer.lease_seconds.into()))
     }
 
@@ -338,7 +341,7 @@ impl Lease {
             };
             match outcome {
                 Ok(_) => {
-                    info!("withdrawn");
+                    info!("registration withdrawn");
                     self.registered.send_replace(false);
                     // Whoever asked may have given up meanwhile.
                     done.send(()).ok();
@@ -348,7 +351,7 @@ impl Lease {
                     self.connected = None;
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "not withdrawn yet"
+                        "cannot withdraw the registration; retrying"
                     );
                     tokio::time::sleep(backoff.pause()).await;
                 }
@@ -395,7 +398,7 @@ impl Lease {
         }
         Err(match failure {
             Some(error) => error.into(),
-            None => CallError::Status(Status::unavailable("no controller is named")),
+            None => CallError::Status(Status::unavailable("no controller is configured")),
         })
     }
 }
@@ -413,6 +416,6 @@ async fn policy(told: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
 
 async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, CallError> {
     let answer = timeout(CALL_LIMIT, call).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
     answer.map_err(CallError::Status)
 }

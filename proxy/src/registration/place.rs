@@ -21,7 +21,7 @@ pub(super) fn follow(addresses: &watch::Sender<Vec<IpAddr>>, controller: IpAddr)
     if has_moved && own.is_loopback() {
         warn!(
             address = %own,
-            "other hosts cannot reach this workload: every controller that is known here is on this host; name its address as workload.addresses"
+            "other hosts cannot reach this workload: its address was detected as loopback because all known controllers are on this host; set workload.addresses"
         );
     }
     has_moved

@@ -73,7 +73,9 @@ impl DenyList {
         // Under one lock with `replace`: a connection is either refused here or ended there.
         let mut inner = self.inner();
         if inner.refuses(&certificate, identity) {
-            return Err(TlsError::Peer(format!("it is revoked, and {identity}'s")));
+            return Err(TlsError::Peer(format!(
+                "the certificate of {identity} is revoked"
+            )));
         }
         if inner.live.len() >= inner.full {
             inner.live.retain(|one| one.thread.strong_count() > 0);

@@ -19,11 +19,11 @@ use xds_api::spiffe::{SpiffeError, SpiffeId};
 /// What a certificate can be refused for beyond its chain.
 #[derive(Debug, thiserror::Error)]
 enum WrongIdentity {
-    #[error("the certificate does not carry exactly one workload's SPIFFE id")]
+    #[error("the certificate does not contain exactly one workload SPIFFE ID")]
     NoSpiffeId,
-    #[error("the certificate's name is no SPIFFE id: {0}")]
+    #[error("the certificate's URI SAN is not a valid SPIFFE ID: {0}")]
     NotSpiffe(SpiffeError),
-    #[error("the certificate is {found}'s, of another trust domain than {own}")]
+    #[error("the certificate's identity {found} is not in the trust domain {own}")]
     ForeignDomain { found: Arc<str>, own: Arc<str> },
 }
 
@@ -54,7 +54,7 @@ pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
 /// Whether the certificate has not ended. Only for sessions whose chain was verified when they began.
 pub(super) fn not_ended(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), String> {
     match rest_of_life(leaf, now) {
-        Duration::ZERO => Err("it has ended".to_owned()),
+        Duration::ZERO => Err("the certificate has expired".to_owned()),
         _ => Ok(()),
     }
 }
@@ -152,7 +152,7 @@ impl ClientCertVerifier for ClientVerifier {
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         Err(Error::General(
-            "only TLS 1.3 is spoken between proxies".to_owned(),
+            "only TLS 1.3 is supported between proxies".to_owned(),
         ))
     }
 

@@ -105,9 +105,9 @@ impl Connection {
             });
             tokio::select! {
                 ended = driving => if let Err(error) = ended {
-                    tracing::debug!(%error, "an HTTP/2 connection ended");
+                    tracing::debug!(%error, "HTTP/2 connection closed");
                 },
-                reason = pin!(watch) => tracing::debug!(reason, "closing an HTTP/2 connection"),
+                reason = pin!(watch) => tracing::debug!(reason, "closing HTTP/2 connection"),
             }
         });
         Ok(connection)
@@ -208,7 +208,7 @@ async fn watch(
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
         let Some(connection) = connection() else {
-            return "nobody uses it";
+            return "no longer in use";
         };
         if connection.close_if_idle() {
             return "idle";
@@ -219,8 +219,8 @@ async fn watch(
         };
         match tokio::time::timeout(PING_LIMIT, pings.ping(Ping::opaque())).await {
             Ok(Ok(_)) => {}
-            Ok(Err(_)) => return "the peer ended it",
-            Err(_) => return "the peer does not answer pings",
+            Ok(Err(_)) => return "closed by the peer",
+            Err(_) => return "ping timed out",
         }
     }
 }

@@ -22,7 +22,7 @@ pub enum DialError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// No TLS. Never answered by trying without.
-    #[error("cannot secure the connection to {address}")]
+    #[error("TLS handshake with {address} failed")]
     Tls {
         /// Who was called.
         address: SocketAddr,
@@ -34,7 +34,7 @@ pub enum DialError {
     #[error("this workload has no certificate yet")]
     NoCertificate,
     /// No HTTP/2.
-    #[error("{address} does not speak HTTP/2: {reason}")]
+    #[error("HTTP/2 handshake with {address} failed: {reason}")]
     Http2 {
         /// Who was called.
         address: SocketAddr,
@@ -42,7 +42,7 @@ pub enum DialError {
         reason: String,
     },
     /// All connections are full.
-    #[error("all {CONNECTIONS} connections to this endpoint are full")]
+    #[error("all {CONNECTIONS} connections to this endpoint have reached their stream limit")]
     Full,
 }
 

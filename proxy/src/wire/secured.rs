@@ -77,7 +77,7 @@ impl Secured {
             // Every request may find it anew.
             Err(error @ DialError::Tls { cause, .. }) => {
                 if !self.is_told.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(%error, %cause, "no mutual TLS");
+                    tracing::warn!(%error, %cause, "cannot establish mTLS");
                 }
             }
             Err(_) => {}
@@ -160,7 +160,7 @@ mod tests {
             assert!(dialled.is_err() && is_refused);
         }
         let text = log.text();
-        assert_eq!(text.matches("no mutual TLS").count(), 1, "{text}");
+        assert_eq!(text.matches("cannot establish mTLS").count(), 1, "{text}");
     }
 
     #[tokio::test]

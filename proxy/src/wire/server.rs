@@ -120,6 +120,6 @@ fn refuse(mut respond: SendResponse<Bytes>) {
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
     if let Err(error) = respond.send_response(response, true) {
-        tracing::debug!(%error, "a client was gone before it heard that its headers are too many");
+        tracing::debug!(%error, "client disconnected before it could be notified that its headers are too large");
     }
 }

@@ -104,7 +104,7 @@ fn restore(state: &mut State, disk: &Disk, credentials: &Credentials) {
     match disk.load(&credentials.identity, now()) {
         Ok(Some(saved)) => {
             let resources = saved.resources.len();
-            info!(version = %saved.version, resources, "the last good configuration is in force");
+            info!(version = %saved.version, resources, "using the last good config from disk");
             state.restore(saved.version, saved.resources);
         }
         Ok(None) => {}
@@ -112,7 +112,7 @@ fn restore(state: &mut State, disk: &Disk, credentials: &Credentials) {
             let error = &error as &dyn std::error::Error;
             warn!(
                 error,
-                "the stored configuration is not used; nothing is accepted until a controller has told"
+                "cannot use the stored config; accepting no connections until a controller sends config"
             );
         }
     }
@@ -206,8 +206,8 @@ impl Conversation {
         };
         match end {
             End::Renewed => info!(%controller, "{error}"),
-            _ if is_news() => warn!(%controller, error, "no stream to the control plane"),
-            _ => debug!(%controller, error, "no stream to the control plane"),
+            _ if is_news() => warn!(%controller, error, "xDS stream to controller failed"),
+            _ => debug!(%controller, error, "xDS stream to controller failed"),
         }
         self.xds.shared.status.send_modify(|status| {
             status.controller = None;
@@ -239,7 +239,7 @@ impl Conversation {
             Ok(responses) => responses,
             Err(end) => return end,
         };
-        info!(%controller, "the control plane is there");
+        info!(%controller, "connected to controller");
         self.xds.shared.names.set_connected(true);
         self.answer_by = None;
         self.owed = Owed::Nothing;
@@ -330,7 +330,10 @@ impl Conversation {
             .answers
             .send_modify(|count| *count = count.wrapping_add(1));
         if let Some(refusal) = &outcome.refusal {
-            warn!(refusal, "a response of the control plane is refused");
+            warn!(
+                refusal,
+                "rejected a config update from the controller (NACK)"
+            );
         }
         shared.status.send_modify(|status| {
             status.cut_off = cut_off;

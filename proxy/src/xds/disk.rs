@@ -46,18 +46,18 @@ struct Resource {
 pub(super) enum DiskError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path} holds something else than a configuration")]
+    #[error("cannot decode the config in {path}")]
     Content {
         path: PathBuf,
         source: prost::DecodeError,
     },
-    #[error("{path} is {found}'s, this proxy is {wanted}; it is not used")]
+    #[error("{path} belongs to {found}, but this proxy is {wanted}; ignoring it")]
     Identity {
         path: PathBuf,
         found: String,
         wanted: String,
     },
-    #[error("{path} was good until its certificate ended; it is not used")]
+    #[error("{path} expired together with its certificate; ignoring it")]
     Expired { path: PathBuf },
 }
 

@@ -75,13 +75,13 @@ pub fn report(
 enum End {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the controller ended the stream: {} ({:?})", .0.message(), .0.code())]
+    #[error("the controller closed the stream: {} ({:?})", .0.message(), .0.code())]
     Refused(Status),
     #[error("the controller closed the stream")]
     Closed,
-    #[error("the controller took nothing for {0:?}")]
+    #[error("the controller has not read any load report for {0:?}")]
     Silence(Duration),
-    #[error("there is a new certificate; the stream begins anew with it")]
+    #[error("certificate renewed; reopening the stream")]
     Renewed,
 }
 
@@ -129,7 +129,7 @@ impl Reporter {
             Err(end) => end,
             Ok((reports, answers, asked)) => {
                 opened = true;
-                info!(%controller, every = ?asked.every, "reports what is called");
+                info!(%controller, every = ?asked.every, "sending load reports");
                 match self.keep_on(&credentials, &reports, answers, asked).await {
                     Ok(never) => match never {},
                     Err(end) => end,
@@ -137,7 +137,7 @@ impl Reporter {
             }
         };
         // The stream of resources, to the same controllers, says it aloud.
-        debug!(%controller, error = describe(&end), "no stream for load reports");
+        debug!(%controller, error = describe(&end), "load reporting stream failed");
         opened
     }
 

@@ -77,7 +77,7 @@ impl Saving {
             let error = &error as &dyn std::error::Error;
             warn!(
                 error,
-                "the configuration is not stored yet; a restart will need a controller"
+                "cannot save the config; a restart will need a reachable controller"
             );
             self.later(SAVE_INDEX_DELAY);
         }

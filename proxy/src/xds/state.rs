@@ -38,7 +38,9 @@ impl Held {
 
 /// The controller shows an older mesh than we have seen: it must not be listened to.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the controller is at {theirs}, behind {ours} which was seen before")]
+#[error(
+    "the controller is at version {theirs}, behind version {ours} that this proxy has already seen"
+)]
 pub(super) struct Behind {
     theirs: MeshVersion,
     ours: MeshVersion,
@@ -310,7 +312,7 @@ impl State {
         let value = translate(kind, name, body).map_err(|invalid| invalid.to_string())?;
         match &value {
             Value::Inbound(inbound) if inbound.identity != self.identity => Err(format!(
-                "identity: {} is meant, this proxy is {}",
+                "identity: the resource is for {}, but this proxy is {}",
                 inbound.identity, self.identity
             )),
             _ => Ok(value),

@@ -25,15 +25,15 @@ const RESPONSE_LIMIT: usize = 256 * 1024 * 1024;
 pub(super) enum End {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the controller ended the stream: {} ({:?})", .0.message(), .0.code())]
+    #[error("the controller closed the stream: {} ({:?})", .0.message(), .0.code())]
     Refused(Status),
     #[error("the controller closed the stream")]
     Closed,
-    #[error("the controller said nothing for {0:?}")]
+    #[error("no response from the controller for {0:?}")]
     Silence(Duration),
     #[error(transparent)]
     Behind(#[from] Behind),
-    #[error("there is a new certificate; the stream begins anew with it")]
+    #[error("certificate renewed; reopening the stream")]
     Renewed,
 }
 

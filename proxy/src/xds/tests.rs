@@ -252,7 +252,9 @@ async fn the_log_says_once_why_a_controller_is_not_reached() {
     world.front.stop().await;
     let warnings = eventually("five tries", || {
         let text = log.text();
-        let tries = text.lines().filter(|line| line.contains("no stream to"));
+        let tries = text
+            .lines()
+            .filter(|line| line.contains("xDS stream to controller failed"));
         let tries: Vec<&str> = tries.collect();
         let warnings = tries.iter().filter(|line| line.contains(" WARN "));
         (tries.len() >= 5).then(|| warnings.count())
@@ -323,10 +325,7 @@ async fn a_policy_for_somebody_else_is_refused() {
     );
     let life = world.start();
     let refusal = eventually("a NACK", || world.refusal()).await;
-    assert!(
-        refusal.contains("sa/api is meant, this proxy is"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("sa/api, but this proxy is"), "{refusal}");
     assert!(life.xds.current().inbound.is_none());
 }
 
@@ -595,7 +594,7 @@ async fn a_controller_that_is_behind_is_not_listened_to() {
         error.contains("behind").then_some(error)
     };
     let error = eventually("a refusal", refused).await;
-    assert!(error.contains("1.1, behind 1.2"), "{error}");
+    assert!(error.contains("1.1, behind version 1.2"), "{error}");
     assert_eq!(life.xds.current().index, seen);
     assert!(life.xds.current().inbound.is_some());
 }

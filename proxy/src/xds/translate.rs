@@ -45,7 +45,7 @@ pub(super) fn translate(kind: TypeUrl, name: &Arc<str>, body: &Bytes) -> Result<
             listener::outbound(name, body).map(|value| Value::Listener(value.into()))
         }
         TypeUrl::Listener => Err(Invalid::new(
-            "a listener is named `in/…`, `host/…` or `out/…`",
+            "a listener name must start with `in/`, `host/` or `out/`",
         )),
         TypeUrl::Route => route::translate(name, body).map(|value| Value::Routes(value.into())),
         TypeUrl::Cluster => {
@@ -56,7 +56,7 @@ pub(super) fn translate(kind: TypeUrl, name: &Arc<str>, body: &Bytes) -> Result<
         }
         TypeUrl::Secret => secret::translate(name, body).map(|value| Value::Roots(value.into())),
         TypeUrl::Extension => Err(Invalid::new(
-            "extensions are for Envoy; nobody here asked for one",
+            "extension configs are only for Envoy; this proxy did not request one",
         )),
     }
 }

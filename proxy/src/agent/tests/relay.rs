@@ -195,7 +195,7 @@ async fn a_call_ends_with_unavailable_when_its_controller_goes() {
     controller.stop().await;
     let status = call.status().await;
     assert_eq!(status.code(), Code::Unavailable);
-    assert!(status.message().contains("has ended"), "{status}");
+    assert!(status.message().contains("was closed"), "{status}");
     // Nobody else is there.
     let status = Call::open(&world, DELTAS).await.status().await;
     assert_eq!(status.code(), Code::Unavailable);

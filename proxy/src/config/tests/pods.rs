@@ -33,7 +33,7 @@ fn a_pod_is_told_its_addresses() {
     let unplaced = POD.replace("addresses: [10.0.0.7,fd00::7], ", "");
     check(
         &unplaced,
-        &["workload.addresses: is missing; they are the pod's own, as Kubernetes says them"],
+        &["workload.addresses: is missing; set it to the pod's IP addresses (status.podIPs)"],
     );
 }
 
@@ -45,7 +45,9 @@ joinToken: x
 serviceAccountTokenFile: /token
 workload: {namespace: shop, name: web-1, addresses: [10.0.0.7]}
 ",
-        &["rootsFile: is missing; a pod trusts its first controller by it"],
+        &[
+            "rootsFile: is missing; a pod needs the root certificates to verify the first controller that it contacts",
+        ],
     );
     check(
         "
@@ -55,10 +57,10 @@ rootsFile: /roots
 workload: {namespace: shop, name: web-1, addresses: [10.0.0.7]}
 ",
         &[
-            "workload.serviceAccount: is missing; it is a pod's identity",
-            "serviceAccountTokenFile: cannot stand beside a join token; keep one",
-            "controllers: is missing; a pod has no join token that names them",
-            "trustDomain: is missing; a pod has no join token that names it",
+            "workload.serviceAccount: is missing; it determines the pod's identity",
+            "serviceAccountTokenFile: cannot be combined with a join token; remove one of them",
+            "controllers: is missing; it is required with serviceAccountTokenFile",
+            "trustDomain: is missing; it is required with serviceAccountTokenFile",
         ],
     );
     check(
@@ -68,8 +70,8 @@ rootsFile: /roots
 workload: {namespace: shop, name: web.1, addresses: [10.0.0.7]}
 ",
         &[
-            "rootsFile: belongs to serviceAccountTokenFile; a join token names its roots itself",
-            "workload.name: \"web.1\": must be 1 to 63 of a-z, 0-9 and -, with no - at either end",
+            "rootsFile: is only valid with serviceAccountTokenFile; a join token identifies the root CA itself",
+            "workload.name: \"web.1\": must be 1 to 63 characters of a-z, 0-9 and -, and must not start or end with -",
         ],
     );
 }
@@ -90,17 +92,17 @@ fn a_probe_is_one_question_of_one_container() {
 ",
         ),
         &[
-            "probes[0].http: cannot stand beside tcp; keep one",
+            "probes[0].http: cannot be combined with tcp; remove one of them",
             "probes[1].kind: \"ready\": must be startup, readiness, liveness, post-start or pre-stop",
-            "probes[1].http: is missing; name one of http, grpc and tcp",
+            "probes[1].http: is missing; set one of http, grpc and tcp",
             "probes[2].container: is missing",
             "probes[2].http.port: is missing",
-            "probes[2].http.path: \"/a b\": is no path of a request",
+            "probes[2].http.path: \"/a b\": is not a valid request path",
             "probes[2].http.scheme: \"http\": must be HTTP or HTTPS",
-            "probes[2].http.headers: a b: \"c\" is no header",
-            "probes[3].tcp.port: 0: must be a whole number from 1 to 65535",
+            "probes[2].http.headers: a b: \"c\" is not a valid header",
+            "probes[3].tcp.port: 0: must be an integer from 1 to 65535",
             "probes[5].timeout: 1ms: must be between 100ms and 3600s",
-            "probes: the startup probe of db stands twice",
+            "probes: the startup probe of db is listed twice",
         ],
     );
 }

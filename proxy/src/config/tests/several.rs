@@ -73,7 +73,7 @@ fn only_a_sidecar_stands_beside_several() {
     let agent = format!("{SEVERAL}agent: {{kind: grpc}}");
     check(
         &agent,
-        &["agent: stands beside one workload; take it out, or name one workload"],
+        &["agent: requires a single workload; remove agent, or use workload instead of workloads"],
     );
 }
 
@@ -89,31 +89,31 @@ fn a_file_has_one_form_and_each_workload_its_own_token() {
     let one = "{namespace: shop, name: a, addresses: [10.0.0.1]}";
     check(
         &format!("controllers: [c1:4700]\n{WORKLOAD}\nworkloads: [{one}]"),
-        &["workloads: cannot stand beside workload; keep one"],
+        &["workloads: cannot be combined with workload; remove one of them"],
     );
     check(
         "controllers: [c1:4700]\nworkloads: []",
-        &["workloads: must name at least one workload"],
+        &["workloads: must contain at least one workload"],
     );
     check(
         &format!("joinTokenFile: /t\nworkloads: [{one}]"),
         &[
-            "controllers: is missing; a host of several workloads names its controllers itself",
-            "joinTokenFile: belongs to each of workloads",
+            "controllers: is missing; it is required with workloads",
+            "joinTokenFile: must be set per workload",
         ],
     );
     check(
         "controllers: [c1:4700]\nworkload: {namespace: shop, name: a, addresses: [10.0.0.1], users: [1]}",
         &[
-            "workload.users: unknown field; the fields here are: namespace, name, serviceAccount, labels, addresses, locality, ports",
+            "workload.users: unknown field; valid fields are: namespace, name, serviceAccount, labels, addresses, locality, ports",
         ],
     );
     check(
         "controllers: [c1:4700]\nworkloads:\n- {namespace: shop, name: a, addresses: [10.0.0.1], serviceAccount: We.b, users: [5-3, 7, 6-8, '-1']}",
         &[
-            "workloads[0].serviceAccount: \"We.b\": must be 1 to 253 of a-z, 0-9, - and ., with no - or . at either end of a part",
+            "workloads[0].serviceAccount: \"We.b\": must be 1 to 253 characters of a-z, 0-9, - and ., and each dot-separated part must start and end with a letter or digit",
             "workloads[0].users[0]: \"5-3\": must be a range from a lower to a higher number",
-            "workloads[0].users[3]: \"-1\": no such user in /etc/passwd; give the user's number where it is kept elsewhere",
+            "workloads[0].users[3]: \"-1\": no such user in /etc/passwd; use the numeric UID for a user that is defined elsewhere",
             "workloads[0].users: 6-8 and 7 overlap",
         ],
     );
@@ -130,24 +130,24 @@ fn what_two_workloads_must_not_share_is_named_with_both() {
         (
             "ports: [{port: 80}]",
             "ports: [{port: 81}, {port: 80, application: '127.0.0.1:9000'}]",
-            "shop/a and shop/b both have port 80; give one of them another port, with application where it listens",
+            "shop/a and shop/b both use port 80; change one of the ports, and set its application to the address that the application listens on",
         ),
         (
             "ports: [{port: 80, application: '127.0.0.1:8080'}]",
             "ports: [{port: 8080}]",
-            "port 80 of shop/a and port 8080 of shop/b are the same application, 127.0.0.1:8080; an application belongs to one workload",
+            "port 80 of shop/a and port 8080 of shop/b have the same application address 127.0.0.1:8080; an application can belong to only one workload",
         ),
         (
             "users: [1, 10-20]",
             "users: [15-30]",
-            "shop/a and shop/b both name the users 15-20; a user's connections belong to one workload",
+            "shop/a and shop/b both list the users 15-20; a user can belong to only one workload",
         ),
         (
             "dataDir: /d",
             "dataDir: /d",
             "shop/a and shop/b have the same dataDir /d; give each its own",
         ),
-        ("users: [1]", "name: a", "shop/a stands twice"),
+        ("users: [1]", "name: a", "shop/a is listed twice"),
     ] {
         let text = match two {
             "name: a" => text(one, "locality: x").replace("name: b", "name: a"),
@@ -162,6 +162,6 @@ fn what_two_workloads_must_not_share_is_named_with_both() {
     let text = format!("{own}\nlisten: {{mesh: '0.0.0.0:4743'}}");
     check(
         &text,
-        &["workloads[0].ports: application 0.0.0.0:4743 is the proxy itself"],
+        &["workloads[0].ports: application 0.0.0.0:4743 is the proxy's own listen address"],
     );
 }

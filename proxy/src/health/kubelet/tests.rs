@@ -66,15 +66,15 @@ async fn the_status_decides() {
     )
     .await;
     check(&["HTTP/1.1 399 Odd\r\n\r\n"], "healthy").await;
-    check(&["HTTP/1.1 503 No\r\n\r\n"], "it answered with status 503").await;
     check(
-        &["SSH-2.0-x\r\n\r\n"],
-        "it answered with something else than HTTP",
+        &["HTTP/1.1 503 No\r\n\r\n"],
+        "the application returned status 503",
     )
     .await;
+    check(&["SSH-2.0-x\r\n\r\n"], "the response is not HTTP").await;
     // Half a body is no answer.
     let half = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nok";
-    let broken = "it cannot be asked: error reading a body from connection";
+    let broken = "cannot reach the application: error reading a body from connection";
     check(&[half], broken).await;
 }
 
@@ -83,7 +83,7 @@ async fn redirects_are_followed_within_the_pod_only() {
     let there = "HTTP/1.1 302 Found\r\nlocation: health\r\n\r\n";
     let asked = check(
         &[there, "HTTP/1.1 500 No\r\n\r\n"],
-        "it answered with status 500",
+        "the application returned status 500",
     )
     .await;
     assert!(
@@ -97,7 +97,7 @@ async fn redirects_are_followed_within_the_pod_only() {
     )
     .await;
     let again = "HTTP/1.1 307 Again\r\nlocation: /\r\n\r\n";
-    check(&[again; 11], "it redirects more than 10 times").await;
+    check(&[again; 11], "more than 10 redirects").await;
 }
 
 #[test]

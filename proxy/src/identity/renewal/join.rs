@@ -39,7 +39,7 @@ impl Keeper {
         warn!(
             error = report,
             workload = self.settings.workload,
-            "no certificate for this workload; others serve on, and another join token is waited for"
+            "cannot get a certificate for this workload; waiting for a new join token while the other workloads keep serving"
         );
         self.explain.send_replace(Some(error.to_string()));
     }
@@ -122,7 +122,7 @@ impl Keeper {
                     unreached = true;
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "no certificate yet"
+                        "cannot get a certificate yet; retrying"
                     );
                 }
             }
@@ -134,7 +134,7 @@ impl Keeper {
             (None, Some(refusal)) => {
                 warn!(
                     error = &refusal as &dyn std::error::Error,
-                    "no certificate yet"
+                    "cannot get a certificate yet; retrying"
                 );
                 Ok(None)
             }

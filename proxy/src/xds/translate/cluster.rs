@@ -31,10 +31,10 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid
     let timeout = present("connect_timeout", cluster.connect_timeout)?;
     let connect_timeout = duration("connect_timeout", &timeout)?;
     if connect_timeout.is_zero() {
-        return invalid("connect_timeout", "must be above zero");
+        return invalid("connect_timeout", "must be greater than zero");
     }
     if envoy::cluster::LbPolicy::try_from(cluster.lb_policy).is_err() {
-        return invalid("lb_policy", format!("{} is not known", cluster.lb_policy));
+        return invalid("lb_policy", format!("unknown value {}", cluster.lb_policy));
     }
     let outlier = cluster.outlier_detection.as_ref().map(outlier).transpose();
     let mut thresholds = cluster
@@ -45,7 +45,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid
     let limits = match (thresholds.next(), thresholds.next()) {
         (None, _) => Limits::default(),
         (Some(one), None) => limits(&one).within("circuit_breakers.thresholds[0]")?,
-        _ => return invalid("circuit_breakers.thresholds", "holds more than one"),
+        _ => return invalid("circuit_breakers.thresholds", "must have at most one entry"),
     };
     Ok(Cluster {
         name: Arc::clone(name),
@@ -78,7 +78,10 @@ fn balancing(destination: &v1::Destination) -> Result<Balancing, Invalid> {
         "" => Ok(HashKey::Client),
         header => match header.parse() {
             Ok(header) => Ok(HashKey::Header(header)),
-            Err(_) => invalid("hash_header", format!("{header:?} is no header")),
+            Err(_) => invalid(
+                "hash_header",
+                format!("{header:?} is not a valid header name"),
+            ),
         },
     };
     Ok(match v1::Balancer::try_from(destination.balancer) {
@@ -88,7 +91,7 @@ fn balancing(destination: &v1::Destination) -> Result<Balancing, Invalid> {
         Ok(v1::Balancer::RingHash) => Balancing::RingHash(key()?),
         Ok(v1::Balancer::Maglev) => Balancing::Maglev(key()?),
         Err(_) => {
-            let text = format!("{} is not known", destination.balancer);
+            let text = format!("unknown value {}", destination.balancer);
             return invalid("balancer", text);
         }
     })
@@ -105,11 +108,14 @@ fn outlier(told: &envoy::OutlierDetection) -> Result<Outlier, Invalid> {
     };
     let percent = number(told.max_ejection_percent.as_ref()).unwrap_or(EJECTED_PERCENT);
     if percent > 100 {
-        return invalid("max_ejection_percent", format!("{percent} is above 100"));
+        return invalid(
+            "max_ejection_percent",
+            format!("{percent} is greater than 100"),
+        );
     }
     let interval = time("interval", told.interval.as_ref(), INTERVAL)?;
     if interval.is_zero() {
-        return invalid("interval", "must be above zero");
+        return invalid("interval", "must be greater than zero");
     }
     let base = time(
         "base_ejection_time",
@@ -135,7 +141,7 @@ fn limits(told: &Thresholds) -> Result<Limits, Invalid> {
             let percent = budget.budget_percent.as_ref().map(|percent| percent.value);
             let percent = percent.unwrap_or(default.percent);
             if !(0.0..=100.0).contains(&percent) {
-                let text = format!("{percent} is not within 0 and 100");
+                let text = format!("{percent} is not between 0 and 100");
                 return invalid("retry_budget.budget_percent", text);
             }
             let least = number(budget.min_retry_concurrency.as_ref());

@@ -57,7 +57,7 @@ fn endpoint(one: LbEndpoint, locality: &Locality, priority: u32) -> Result<Endpo
     };
     let weight = one.load_balancing_weight.map_or(1, |weight| weight.value);
     if weight == 0 {
-        return invalid("load_balancing_weight", "must be above zero");
+        return invalid("load_balancing_weight", "must be greater than zero");
     }
     let extra: v1::EndpointExtra = metadata(one.metadata)?;
     let mesh = mesh(&extra, address.port())?;
@@ -77,7 +77,7 @@ fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, Invalid>
     let address = address.and_then(|address| address.address);
     let Address::SocketAddress(told) = present("socket_address", address)?;
     let ip: Result<IpAddr, _> = told.address.parse();
-    let text = || format!("{:?} is no address", told.address);
+    let text = || format!("{:?} is not a valid IP address", told.address);
     let ip = ip.or_else(|_| invalid("socket_address.address", text()))?;
     let PortSpecifier::PortValue(number) =
         present("socket_address.port_value", told.port_specifier)?;
@@ -95,7 +95,7 @@ fn mesh(extra: &v1::EndpointExtra, own: u16) -> Result<Option<MeshAddress>, Inva
         Ok(v1::Mesh::Native) => (MeshForm::Native, mesh_port()?),
         Ok(v1::Mesh::Envoy) => (MeshForm::Plain, mesh_port()?),
         Ok(v1::Mesh::Grpc) => (MeshForm::Plain, own),
-        Err(_) => return invalid("mesh", format!("{} is not known", extra.mesh)),
+        Err(_) => return invalid("mesh", format!("unknown value {}", extra.mesh)),
     };
     not_empty("identity", &extra.identity)?;
     Ok(Some(MeshAddress {

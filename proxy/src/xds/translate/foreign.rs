@@ -29,7 +29,7 @@ pub(super) fn check<M: Rest>(message: &M) -> Result<(), Invalid> {
     }
     invalid(
         "",
-        "holds fields that are for Envoy or gRPC, not for this proxy",
+        "contains fields that are only supported by Envoy or gRPC",
     )
 }
 

@@ -36,7 +36,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Inbound, Invalid
     for (index, one) in inbound.ports.iter().enumerate() {
         let (number, port) = inbound_port(one).within_item("ports", index)?;
         if ports.insert(number, Arc::new(port)).is_some() {
-            return invalid("ports", format!("{number} stands twice"));
+            return invalid("ports", format!("{number} is listed twice"));
         }
     }
     let upstreams = inbound.upstreams.iter().enumerate();
@@ -73,7 +73,7 @@ fn access_log(number: i32) -> Result<Option<LogForm>, Invalid> {
         Ok(v1::AccessLog::None) => Ok(None),
         Ok(v1::AccessLog::Apache) => Ok(Some(LogForm::Apache)),
         Ok(v1::AccessLog::Json) => Ok(Some(LogForm::Json)),
-        Err(_) => invalid("access_log", format!("{number} is not known")),
+        Err(_) => invalid("access_log", format!("unknown value {number}")),
     }
 }
 
@@ -82,7 +82,7 @@ fn mtls(field: &str, number: i32) -> Result<Mtls, Invalid> {
         Ok(v1::Mtls::Permissive) => Ok(Mtls::Permissive),
         Ok(v1::Mtls::Strict) => Ok(Mtls::Strict),
         Ok(v1::Mtls::Unspecified) => invalid(field, "is not set"),
-        Err(_) => invalid(field, format!("{number} is not known")),
+        Err(_) => invalid(field, format!("unknown value {number}")),
     }
 }
 
@@ -100,7 +100,7 @@ fn rule(one: &v1::AuthorizationRule) -> Result<Rule, Invalid> {
         Ok(Told::WouldAllow) => Action::WouldAllow,
         Ok(Told::WouldDeny) => Action::WouldDeny,
         Ok(Told::Unspecified) => return invalid("action", "is not set"),
-        Err(_) => return invalid("action", format!("{} is not known", one.action)),
+        Err(_) => return invalid("action", format!("unknown value {}", one.action)),
     };
     let texts = |list: &[String]| list.iter().map(|text| text.as_str().into()).collect();
     Ok(Rule {
@@ -117,7 +117,7 @@ fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, Invalid> {
     let pattern = |(index, text): (usize, &String)| {
         let inner = text.strip_suffix('*').unwrap_or(text);
         if inner.contains('*') {
-            let message = format!("{text:?} has a * elsewhere than at its end");
+            let message = format!("{text:?} may contain * only at the end");
             return Err(Invalid::new(message)).within_item(field, index);
         }
         Ok(Pattern::new(text))
@@ -127,8 +127,8 @@ fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, Invalid> {
 
 fn upstream(one: &v1::Upstream) -> Result<Upstream, Invalid> {
     let listen = one.listen.parse();
-    let listen =
-        listen.or_else(|_| invalid("listen", format!("{:?} is no ip:port", one.listen)))?;
+    let listen = listen
+        .or_else(|_| invalid("listen", format!("{:?} is not a valid ip:port", one.listen)))?;
     not_empty("namespace", &one.namespace)?;
     not_empty("service", &one.service)?;
     let port = port("port", one.port)?;

@@ -24,7 +24,7 @@ pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, Invalid> {
         Ok(v1::Protocol::Tcp) => Protocol::Tcp,
         Ok(v1::Protocol::Tls) => Protocol::Tls,
         Ok(v1::Protocol::Http) => Protocol::Http,
-        Err(_) => return invalid(field, format!("{number} is not known")),
+        Err(_) => return invalid(field, format!("unknown value {number}")),
     })
 }
 
@@ -39,7 +39,7 @@ pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, Invalid> {
     not_empty("service", &host.service)?;
     let address = |(index, text): (usize, &String)| -> Result<IpAddr, Invalid> {
         text.parse()
-            .map_err(|_| Invalid::new(format!("{text:?} is no address")))
+            .map_err(|_| Invalid::new(format!("{text:?} is not a valid IP address")))
             .within_item("addresses", index)
     };
     let addresses: Result<_, _> = host.addresses.iter().enumerate().map(address).collect();
@@ -82,14 +82,19 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid
     let routes = match (chains.next(), chains.next()) {
         (None, _) => None,
         (Some(chain), None) => Some(routes_of(chain).within("filter_chains[0]")?),
-        _ => return invalid("filter_chains", "holds more than one"),
+        _ => return invalid("filter_chains", "must have at most one entry"),
     };
     let opaque = listener.default_filter_chain.map(backends_of);
     let opaque = opaque.transpose().within("default_filter_chain")?;
     match named.is_empty() {
         true => check_protocol(protocol, routes.is_some(), opaque.is_some())?,
         false if protocol == Protocol::Tls && routes.is_none() && opaque.is_none() => {}
-        false => return invalid("filter_chains", "asks for names where not all is TLS"),
+        false => {
+            return invalid(
+                "filter_chains",
+                "can match server names only on a TLS-only listener",
+            );
+        }
     }
     Ok(Listener {
         name: Arc::clone(name),
@@ -124,11 +129,11 @@ fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), 
         Protocol::Tcp | Protocol::Tls => (false, true),
     };
     if http != routes {
-        let text = format!("does not fit the protocol {protocol:?}");
+        let text = format!("does not match the protocol {protocol:?}");
         return invalid("filter_chains", text);
     }
     if other != opaque {
-        let text = format!("does not fit the protocol {protocol:?}");
+        let text = format!("does not match the protocol {protocol:?}");
         return invalid("default_filter_chain", text);
     }
     Ok(())
@@ -138,7 +143,7 @@ fn only_filter(chain: envoy::FilterChain) -> Result<xds_api::google::protobuf::A
     foreign::check(&chain)?;
     let mut filters = chain.filters.into_iter();
     let (Some(filter), None) = (filters.next(), filters.next()) else {
-        return invalid("filters", "must hold exactly one");
+        return invalid("filters", "must have exactly one entry");
     };
     match filter.config_type {
         Some(envoy::filter::ConfigType::TypedConfig(any)) => Ok(any),
@@ -154,7 +159,7 @@ fn routes_of(chain: envoy::FilterChain) -> Result<Arc<str>, Invalid> {
     foreign::check(&manager).within("filters[0].typed_config")?;
     let specifier = present("route_specifier", manager.route_specifier)?;
     let http::http_connection_manager::RouteSpecifier::Rds(rds) = specifier else {
-        return invalid("route_config", "routes come by `rds`");
+        return invalid("route_config", "inline routes are not supported; use `rds`");
     };
     check_ads("rds.config_source", rds.config_source.as_ref())?;
     not_empty("rds.route_config_name", &rds.route_config_name)?;
@@ -187,7 +192,7 @@ pub(super) fn check_weights(backends: Backends) -> Result<Backends, Invalid> {
         not_empty("name", &backend.cluster).within_item("clusters", index)?;
     }
     if backends.total == 0 {
-        return invalid("clusters", "must have a weight above zero");
+        return invalid("clusters", "must have a weight greater than zero");
     }
     Ok(backends)
 }

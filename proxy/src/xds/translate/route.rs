@@ -23,7 +23,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Invalid>
     check_name("name", &configuration.name, name)?;
     let mut hosts = configuration.virtual_hosts.into_iter();
     let (Some(host), None) = (hosts.next(), hosts.next()) else {
-        return invalid("virtual_hosts", "must hold exactly one");
+        return invalid("virtual_hosts", "must have exactly one entry");
     };
     if host.domains != ["*"] {
         return invalid("virtual_hosts[0].domains", "must be [\"*\"]");
@@ -44,7 +44,7 @@ fn route(told: envoy::Route) -> Result<Route, Invalid> {
             RouteAction::Respond(respond(&answer).within("direct_response")?)
         }
         Action::NonForwardingAction(_) => {
-            return invalid("action", "is for a gRPC server, not for this proxy");
+            return invalid("action", "is only supported by gRPC servers");
         }
     };
     Ok(Route {
@@ -88,7 +88,7 @@ fn header_change(told: &HeaderValueOption) -> Result<HeaderChange, Invalid> {
         Ok(HeaderAppendAction::AppendIfExistsOrAdd) => true,
         Ok(HeaderAppendAction::OverwriteIfExistsOrAdd) => false,
         _ => {
-            let text = format!("{} is not known", told.append_action);
+            let text = format!("unknown value {}", told.append_action);
             return invalid("append_action", text);
         }
     };
@@ -101,10 +101,10 @@ fn header_change(told: &HeaderValueOption) -> Result<HeaderChange, Invalid> {
 
 fn header_name(text: &str) -> Result<HeaderName, Invalid> {
     text.parse()
-        .map_err(|_| Invalid::new(format!("{text:?} is no header")))
+        .map_err(|_| Invalid::new(format!("{text:?} is not a valid header name")))
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, Invalid> {
     text.parse()
-        .map_err(|_| Invalid::new(format!("{text:?} cannot be a header's value")))
+        .map_err(|_| Invalid::new(format!("{text:?} is not a valid header value")))
 }

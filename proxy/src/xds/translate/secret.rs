@@ -16,11 +16,14 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> 
     let message: Secret = decode(body)?;
     check_name("name", &message.name, name)?;
     let Some(trust_domain) = name.strip_prefix("roots/") else {
-        return invalid("name", "a secret is named `roots/<trust domain>`");
+        return invalid("name", "a secret name must be `roots/<trust domain>`");
     };
     let secret::Type::ValidationContext(context) = present("validation_context", message.r#type)?
     else {
-        return invalid("tls_certificate", "keys do not come from the control plane");
+        return invalid(
+            "tls_certificate",
+            "private keys are not accepted from the control plane",
+        );
     };
     foreign::check(&context).within("validation_context")?;
     let revoked = context.custom_validator_config.map(revoked).transpose();
@@ -37,20 +40,20 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> 
             certificates,
             revoked: Arc::new(revoked.unwrap_or_default()),
         }),
-        Ok(_) => invalid(field, "holds no certificate"),
-        Err(error) => invalid(field, format!("is no PEM: {error}")),
+        Ok(_) => invalid(field, "contains no certificate"),
+        Err(error) => invalid(field, format!("is not valid PEM: {error}")),
     }
 }
 
 fn revoked(config: TypedExtensionConfig) -> Result<Revoked, Invalid> {
     if config.name != METADATA {
-        return invalid("name", format!("is {:?}, not {METADATA}", config.name));
+        return invalid("name", format!("is {:?}, expected {METADATA}", config.name));
     }
     let message: v1::Revoked = unpack(present("typed_config", config.typed_config)?)?;
     let digest = |(index, bytes): (usize, &Bytes)| {
         let digest = bytes[..].try_into();
         digest
-            .map_err(|_| Invalid::new("is no SHA-256"))
+            .map_err(|_| Invalid::new("is not a SHA-256 hash"))
             .within_item("certificates", index)
     };
     let certificates = message.certificates.iter().enumerate().map(digest);

@@ -75,15 +75,15 @@ pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T, I
 pub(super) fn decode<M: Message + Name + Default>(body: Bytes) -> Result<M, Invalid> {
     let length = body.len();
     let kind = M::NAME;
-    let message = M::decode(body)
-        .map_err(|error| Invalid::new(format!("the bytes are no {kind}: {error}")))?;
+    let message =
+        M::decode(body).map_err(|error| Invalid::new(format!("cannot decode {kind}: {error}")))?;
     let known = message.encoded_len();
     if known == length {
         return Ok(message);
     }
     let unknown = length.saturating_sub(known);
     Err(Invalid::new(format!(
-        "{kind} has fields that this version does not know ({unknown} bytes); upgrade the proxy"
+        "{kind} has fields that are unknown to this version ({unknown} bytes); upgrade the proxy"
     )))
 }
 
@@ -94,7 +94,7 @@ pub(super) fn unpack<M: Message + Name + Default>(any: protobuf::Any) -> Result<
     }
     let wanted = M::NAME;
     Err(Invalid::new(format!(
-        "holds {:?}, not {wanted}",
+        "has type {:?}, expected {wanted}",
         any.type_url
     )))
 }
@@ -105,12 +105,12 @@ pub(super) fn metadata<M: Message + Name + Default>(
 ) -> Result<M, Invalid> {
     let metadata = metadata.unwrap_or_default();
     if let Some(other) = metadata.filter_metadata.keys().next() {
-        return invalid(other, "is not known here").within("metadata.filter_metadata");
+        return invalid(other, "is not supported").within("metadata.filter_metadata");
     }
     let mut all = metadata.typed_filter_metadata;
     let own = all.remove(METADATA);
     let result = match (own, all.keys().next()) {
-        (_, Some(other)) => invalid(other, "is not known here"),
+        (_, Some(other)) => invalid(other, "is not supported"),
         (None, None) => invalid(METADATA, "is missing"),
         (Some(any), None) => unpack(any).within(METADATA),
     };
@@ -151,7 +151,7 @@ pub(super) fn check_ads(field: &str, source: Option<&ConfigSource>) -> Result<()
 pub(super) fn port(field: &str, port: u32) -> Result<u16, Invalid> {
     match u16::try_from(port) {
         Ok(port) if port > 0 => Ok(port),
-        _ => invalid(field, format!("{port} is no port")),
+        _ => invalid(field, format!("{port} is not a valid port")),
     }
 }
 
@@ -165,7 +165,7 @@ pub(super) fn duration(field: &str, value: &protobuf::Duration) -> Result<Durati
         .filter(|nanos| *nanos < 1_000_000_000);
     match (seconds, nanos) {
         (Some(seconds), Some(nanos)) => Ok(Duration::new(seconds, nanos)),
-        _ => invalid(field, "is no duration from zero up"),
+        _ => invalid(field, "must be a valid, non-negative duration"),
     }
 }
 
@@ -181,7 +181,12 @@ pub(super) fn regex(field: &str, pattern: &str) -> Result<Regex, Invalid> {
     RegexBuilder::new(pattern)
         .size_limit(REGEX_SIZE)
         .build()
-        .or_else(|error| invalid(field, format!("{pattern:?} is no pattern: {error}")))
+        .or_else(|error| {
+            invalid(
+                field,
+                format!("{pattern:?} is not a valid regular expression: {error}"),
+            )
+        })
 }
 
 /// A pattern that must match the whole text, as Envoy's matchers do.

@@ -52,10 +52,10 @@ fn what_a_later_version_would_say_is_refused_and_not_dropped() {
         .unwrap_err()
         .to_string();
     let expected =
-        "Cluster has fields that this version does not know (3 bytes); upgrade the proxy";
+        "Cluster has fields that are unknown to this version (3 bytes); upgrade the proxy";
     assert_eq!(refused, expected);
     let refused = translate(kind, &name, &Bytes::from_static(&[0xff])).unwrap_err();
-    assert!(refused.to_string().starts_with("the bytes are no Cluster"));
+    assert!(refused.to_string().starts_with("cannot decode Cluster"));
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn names_must_fit_their_type() {
     refuse(
         "x/y",
         &Listener::default(),
-        "a listener is named `in/…`, `host/…` or `out/…`",
+        "a listener name must start with `in/`, `host/` or `out/`",
     );
     refuse(
         "other",
@@ -73,7 +73,7 @@ fn names_must_fit_their_type() {
     refuse(
         "keys",
         &secret("keys", ""),
-        "name: a secret is named `roots/<trust domain>`",
+        "name: a secret name must be `roots/<trust domain>`",
     );
 }
 
@@ -92,7 +92,7 @@ fn roots_are_read_from_pem() {
     refuse(
         "roots/x",
         &secret("roots/x", ""),
-        &format!("{field}: holds no certificate"),
+        &format!("{field}: contains no certificate"),
     );
 }
 
@@ -122,8 +122,8 @@ fn whom_to_refuse_comes_with_the_roots() {
     assert!(found.revoked.holds(&[8; 32], "spiffe://x/ns/shop/sa/web"));
     assert!(!found.revoked.holds(&[8; 32], "spiffe://x/ns/shop/sa/api"));
     let field = "validation_context.custom_validator_config";
-    let short = format!("{field}.certificates[0]: is no SHA-256");
+    let short = format!("{field}.certificates[0]: is not a SHA-256 hash");
     refuse("roots/x", &with(&[7; 31], "maille.v1"), &short);
-    let other = format!("{field}.name: is \"other\", not maille.v1");
+    let other = format!("{field}.name: is \"other\", expected maille.v1");
     refuse("roots/x", &with(&[7; 32], "other"), &other);
 }

@@ -33,7 +33,7 @@ pub(super) fn forward(told: envoy::RouteAction) -> Result<Forward, Invalid> {
         ("", None) => None,
         (prefix, None) => Some(PathRewrite::Prefix(prefix.into())),
         ("", Some(rewrite)) => Some(path_rewrite(rewrite).within("regex_rewrite")?),
-        _ => return invalid("regex_rewrite", "cannot stand beside prefix_rewrite"),
+        _ => return invalid("regex_rewrite", "cannot be combined with prefix_rewrite"),
     };
     let host = match told.host_rewrite_specifier {
         None => None,
@@ -97,7 +97,10 @@ fn mirror(told: RequestMirrorPolicy) -> Result<Mirror, Invalid> {
     let part = told.runtime_fraction.map(|part| {
         let part = present("default_value", part.default_value)?;
         if part.denominator() != DenominatorType::Million || part.numerator > ALL {
-            return invalid("default_value", "must be a part of a million");
+            return invalid(
+                "default_value",
+                "must be a fraction of at most 1 with the denominator MILLION",
+            );
         }
         Ok(part.numerator)
     });
@@ -130,7 +133,7 @@ fn substitution(told: &str) -> Result<String, Invalid> {
                 }
                 _ => {
                     return Err(Invalid::new(format!(
-                        "{told:?}: after \\ comes a digit or \\"
+                        "{told:?}: \\ must be followed by a digit or \\"
                     )));
                 }
             },
@@ -157,7 +160,7 @@ fn retry(told: envoy::RetryPolicy) -> Result<RetryPolicy, Invalid> {
     for token in told.retry_on.split(',').map(str::trim) {
         let flag = retry_flag(&mut on, token);
         *flag
-            .ok_or_else(|| Invalid::new(format!("{token:?} is not known")).within("retry_on"))? =
+            .ok_or_else(|| Invalid::new(format!("unknown value {token:?}")).within("retry_on"))? =
             true;
     }
     let status =
@@ -209,7 +212,7 @@ pub(super) fn redirect(told: envoy::RedirectAction) -> Result<Redirect, Invalid>
         Ok(RedirectResponseCode::TemporaryRedirect) => StatusCode::TEMPORARY_REDIRECT,
         Ok(RedirectResponseCode::PermanentRedirect) => StatusCode::PERMANENT_REDIRECT,
         Err(_) => {
-            let text = format!("{} is not known", told.response_code);
+            let text = format!("unknown value {}", told.response_code);
             return invalid("response_code", text);
         }
     };
@@ -252,5 +255,5 @@ fn status(code: u32) -> Result<StatusCode, Invalid> {
     let status = status.filter(|code| (200..600).contains(code));
     status
         .and_then(|code| StatusCode::from_u16(code).ok())
-        .ok_or_else(|| Invalid::new(format!("{code} is no status")))
+        .ok_or_else(|| Invalid::new(format!("{code} is not a valid HTTP status")))
 }

@@ -15,7 +15,7 @@ const FILTER: &str = "envoy.filters.http.cors";
 pub(super) fn cors(mut told: BTreeMap<String, Any>) -> Result<Option<Box<Cors>>, Invalid> {
     let own = told.remove(FILTER);
     if let Some(other) = told.keys().next() {
-        return invalid(other, "is not known here");
+        return invalid(other, "is not supported");
     }
     own.map(|any| policy(any).within(FILTER)).transpose()
 }

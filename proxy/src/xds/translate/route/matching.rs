@@ -23,7 +23,7 @@ pub(super) fn matches(told: envoy::RouteMatch) -> Result<RouteMatch, Invalid> {
             continue;
         }
         if method.is_some() {
-            return invalid("headers", "match :method twice");
+            return invalid("headers", "must not match :method twice");
         }
         method = Some(method_test(one).within_item("headers", index)?);
     }
@@ -46,7 +46,7 @@ fn path(told: PathSpecifier) -> Result<PathMatch, Invalid> {
         }
         PathSpecifier::PathSeparatedPrefix(prefix) => {
             if !prefix.starts_with('/') || prefix.ends_with('/') {
-                let text = format!("{prefix:?} must begin with / and not end with it");
+                let text = format!("{prefix:?} must start with / and must not end with /");
                 return invalid("path_separated_prefix", text);
             }
             PathMatch::Segments(prefix.into())
@@ -70,9 +70,10 @@ pub(super) fn text(told: StringMatcher) -> Result<TextTest, Invalid> {
 fn method_test(told: envoy::HeaderMatcher) -> Result<TextTest, Invalid> {
     match present("header_match_specifier", told.header_match_specifier)? {
         HeaderMatchSpecifier::StringMatch(matcher) => text(matcher).within("string_match"),
-        HeaderMatchSpecifier::PresentMatch(_) => {
-            invalid("present_match", "every request has a method")
-        }
+        HeaderMatchSpecifier::PresentMatch(_) => invalid(
+            "present_match",
+            "is not supported for :method, which every request has",
+        ),
     }
 }
 
@@ -99,7 +100,7 @@ fn parameter(told: envoy::QueryParameterMatcher) -> Result<QueryMatch, Invalid> 
             test: text(matcher).within("string_match")?,
         }),
         QueryParameterMatchSpecifier::PresentMatch(_) => {
-            invalid("present_match", "is not known here")
+            invalid("present_match", "is not supported")
         }
     }
 }

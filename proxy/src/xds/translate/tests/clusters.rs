@@ -93,17 +93,17 @@ fn what_is_not_understood_is_refused() {
     );
     check(
         |one| one.connect_timeout = Some(seconds(-1)),
-        "connect_timeout: is no duration from zero up",
+        "connect_timeout: must be a valid, non-negative duration",
     );
     check(
         |one| one.connect_timeout = Some(seconds(i64::MAX)),
-        "connect_timeout: is no duration from zero up",
+        "connect_timeout: must be a valid, non-negative duration",
     );
     check(
         |one| one.connect_timeout = Some(seconds(0)),
-        "connect_timeout: must be above zero",
+        "connect_timeout: must be greater than zero",
     );
-    check(|one| one.lb_policy = 4, "lb_policy: 4 is not known");
+    check(|one| one.lb_policy = 4, "lb_policy: unknown value 4");
     check(
         |one| {
             one.outlier_detection = Some(cds::OutlierDetection {
@@ -111,7 +111,7 @@ fn what_is_not_understood_is_refused() {
                 ..Default::default()
             })
         },
-        "outlier_detection.max_ejection_percent: 101 is above 100",
+        "outlier_detection.max_ejection_percent: 101 is greater than 100",
     );
     check(
         |one| {
@@ -119,6 +119,6 @@ fn what_is_not_understood_is_refused() {
                 thresholds: vec![Default::default(); 2],
             })
         },
-        "circuit_breakers.thresholds: holds more than one",
+        "circuit_breakers.thresholds: must have at most one entry",
     );
 }

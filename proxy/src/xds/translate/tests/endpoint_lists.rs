@@ -64,8 +64,8 @@ fn what_is_not_understood_is_refused() {
         let expected = format!("endpoints[0].lb_endpoints[0].{expected}");
         refuse(PORT, &assignment(&extra, |_| {}), &expected);
     };
-    check(|one| one.mesh = 9, "mesh: 9 is not known");
-    check(|one| one.mesh_port = 0, "mesh_port: 0 is no port");
+    check(|one| one.mesh = 9, "mesh: unknown value 9");
+    check(|one| one.mesh_port = 0, "mesh_port: 0 is not a valid port");
     check(|one| one.identity.clear(), "identity: is empty");
     let unknown = assignment(&native(), |one| {
         one.endpoints[0].lb_endpoints[0].health_status = 0;
@@ -81,6 +81,6 @@ fn what_is_not_understood_is_refused() {
     refuse(
         PORT,
         &weightless,
-        "endpoints[0].lb_endpoints[0].load_balancing_weight: must be above zero",
+        "endpoints[0].lb_endpoints[0].load_balancing_weight: must be greater than zero",
     );
 }

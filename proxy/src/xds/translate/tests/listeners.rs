@@ -60,7 +60,7 @@ fn tls_goes_by_the_names_that_it_asks_for() {
     refuse(
         "out/a:80",
         &named(&["a.test"], v1::Protocol::Detect),
-        "filter_chains: asks for names where not all is TLS",
+        "filter_chains: can match server names only on a TLS-only listener",
     );
 }
 
@@ -73,23 +73,23 @@ fn chains_that_do_not_fit_the_protocol_are_refused() {
     };
     check(
         |one| one.filter_chains.clear(),
-        "filter_chains: does not fit the protocol Http1",
+        "filter_chains: does not match the protocol Http1",
     );
     check(
         |one| one.default_filter_chain = tcp_listener("", PORT).default_filter_chain,
-        "default_filter_chain: does not fit the protocol Http1",
+        "default_filter_chain: does not match the protocol Http1",
     );
     check(
         |one| one.filter_chains.push(one.filter_chains[0].clone()),
-        "filter_chains: holds more than one",
+        "filter_chains: must have at most one entry",
     );
     check(
         |one| one.filter_chains[0].filters.clear(),
-        "filter_chains[0].filters: must hold exactly one",
+        "filter_chains[0].filters: must have exactly one entry",
     );
     check(
         |one| one.filter_chains = vec![tcp_listener("", PORT).default_filter_chain.unwrap()],
-        "filter_chains[0].filters[0].typed_config: holds \"type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy\", not HttpConnectionManager",
+        "filter_chains[0].filters[0].typed_config: has type \"type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy\", expected HttpConnectionManager",
     );
     check(
         |one| one.metadata = None,
@@ -97,14 +97,14 @@ fn chains_that_do_not_fit_the_protocol_are_refused() {
     );
     check(
         |one| one.metadata = metadata(&v1::Host::default()),
-        "metadata.typed_filter_metadata.maille.v1: holds \"type.googleapis.com/maille.v1.Host\", not Outbound",
+        "metadata.typed_filter_metadata.maille.v1: has type \"type.googleapis.com/maille.v1.Host\", expected Outbound",
     );
     check(
         |one| {
             let all = &mut one.metadata.as_mut().unwrap().typed_filter_metadata;
             all.insert("envoy.lb".into(), any(&v1::Host::default()));
         },
-        "metadata.typed_filter_metadata.envoy.lb: is not known here",
+        "metadata.typed_filter_metadata.envoy.lb: is not supported",
     );
     check(
         |one| {
@@ -116,7 +116,7 @@ fn chains_that_do_not_fit_the_protocol_are_refused() {
             };
             one.metadata = metadata(&outbound);
         },
-        "protocol: 99 is not known",
+        "protocol: unknown value 99",
     );
 }
 
@@ -130,6 +130,6 @@ fn a_host_has_addresses() {
     refuse(
         "host/api.shop",
         &host(&["x"]),
-        "addresses[0]: \"x\" is no address",
+        "addresses[0]: \"x\" is not a valid IP address",
     );
 }

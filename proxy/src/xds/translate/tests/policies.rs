@@ -80,14 +80,17 @@ fn what_is_not_understood_is_refused() {
         refuse("in/shop/web-1", &policy(change), expected);
     };
     check(|one| one.default_mtls = 0, "default_mtls: is not set");
-    check(|one| one.ports[0].mtls = 7, "ports[0].mtls: 7 is not known");
+    check(
+        |one| one.ports[0].mtls = 7,
+        "ports[0].mtls: unknown value 7",
+    );
     check(
         |one| one.ports[0].port = 70_000,
-        "ports[0].port: 70000 is no port",
+        "ports[0].port: 70000 is not a valid port",
     );
     check(
         |one| one.ports.push(one.ports[0].clone()),
-        "ports: 80 stands twice",
+        "ports: 80 is listed twice",
     );
     check(
         |one| one.ports[0].rules[0].action = 0,
@@ -95,7 +98,7 @@ fn what_is_not_understood_is_refused() {
     );
     check(
         |one| one.ports[0].rules[0].paths = vec!["/*/x".into()],
-        "ports[0].rules[0].paths[0]: \"/*/x\" has a * elsewhere than at its end",
+        "ports[0].rules[0].paths[0]: \"/*/x\" may contain * only at the end",
     );
     check(|one| one.identity.clear(), "identity: is empty");
     check(
@@ -104,6 +107,6 @@ fn what_is_not_understood_is_refused() {
     );
     check(
         |one| one.upstreams[0].listen = "9001".into(),
-        "upstreams[0].listen: \"9001\" is no ip:port",
+        "upstreams[0].listen: \"9001\" is not a valid ip:port",
     );
 }

@@ -163,7 +163,7 @@ fn splits_redirects_and_answers_arrive() {
     assert_eq!(forward.backends.backends[0].request_headers.remove.len(), 1);
     check(
         split(vec![weight("a", 0)]),
-        "route.weighted_clusters.clusters: must have a weight above zero",
+        "route.weighted_clusters.clusters: must have a weight greater than zero",
     );
 
     let redirect = rds::RedirectAction {
@@ -221,7 +221,7 @@ fn header_changes_arrive() {
     told.request_headers_to_add[1].append_action = Append::AddIfAbsent.into();
     check(
         told,
-        "request_headers_to_add[1].append_action: 1 is not known",
+        "request_headers_to_add[1].append_action: unknown value 1",
     );
 }
 
@@ -233,13 +233,13 @@ fn what_is_not_understood_is_refused() {
             path(PathSpecifier::PathSeparatedPrefix("/a/".into())),
             action(),
         ),
-        "match.path_separated_prefix: \"/a/\" must begin with / and not end with it",
+        "match.path_separated_prefix: \"/a/\" must start with / and must not end with /",
     );
     let mut bad = prefix("/");
     bad.headers = vec![header("a b", exact("x"))];
     check(
         route(bad, action()),
-        "match.headers[0].name: \"a b\" is no header",
+        "match.headers[0].name: \"a b\" is not a valid header name",
     );
     let mut bad = prefix("/");
     let caseless = matcher::StringMatcher {
@@ -249,7 +249,7 @@ fn what_is_not_understood_is_refused() {
     bad.headers = vec![header("a", caseless)];
     check(
         route(bad, action()),
-        "match.headers[0].string_match: holds fields that are for Envoy or gRPC, not for this proxy",
+        "match.headers[0].string_match: contains fields that are only supported by Envoy or gRPC",
     );
     let mut bad = to(PORT);
     bad.retry_policy = Some(rds::RetryPolicy {
@@ -258,12 +258,12 @@ fn what_is_not_understood_is_refused() {
     });
     check(
         route(prefix("/"), Does::Route(bad)),
-        "route.retry_policy.retry_on: \"moon\" is not known",
+        "route.retry_policy.retry_on: unknown value \"moon\"",
     );
     let answer = Does::DirectResponse(rds::DirectResponseAction { status: 99 });
     check(
         route(prefix("/"), answer),
-        "direct_response.status: 99 is no status",
+        "direct_response.status: 99 is not a valid HTTP status",
     );
     let mut none = route(prefix("/"), action());
     none.action = None;
@@ -273,7 +273,7 @@ fn what_is_not_understood_is_refused() {
     }));
     let refused = one_route(route(unbalanced, action())).unwrap_err();
     assert!(
-        refused.contains("match.safe_regex.regex: \"a)(b\" is no pattern"),
+        refused.contains("match.safe_regex.regex: \"a)(b\" is not a valid regular expression"),
         "{refused}"
     );
     let mut two = table(PORT, Vec::new());
@@ -318,13 +318,13 @@ fn mirrors_arrive() {
     arrives(mirror(Some((7, 2))), 7);
     check(
         with(mirror(Some((7, 0)))),
-        "route.request_mirror_policies[0].runtime_fraction.default_value: must be a part of a million",
+        "route.request_mirror_policies[0].runtime_fraction.default_value: must be a fraction of at most 1 with the denominator MILLION",
     );
     let mut foreign = mirror(None);
     foreign.disable_shadow_host_suffix_append = true;
     check(
         with(foreign),
-        "route.request_mirror_policies[0]: holds fields that are for Envoy or gRPC, not for this proxy",
+        "route.request_mirror_policies[0]: contains fields that are only supported by Envoy or gRPC",
     );
 }
 
@@ -354,7 +354,7 @@ fn what_browsers_are_told_arrives() {
     assert!(found.headers.is_none());
     check(
         with("other", &policy),
-        "typed_per_filter_config.other: is not known here",
+        "typed_per_filter_config.other: is not supported",
     );
     policy.forward_not_matching_preflights = None;
     check(
