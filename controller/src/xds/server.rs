@@ -256,7 +256,7 @@ async fn watch_clock(shared: Arc<Shared>, stopping: CancellationToken) {
         }
         for node in shared.roster.look(Instant::now(), PATIENCE) {
             shared.metrics.stuck.inc();
-            info!(node, reason = stuck("read").message(), "ends an xDS stream");
+            info!(node, reason = stuck("read").message(), "closing xDS stream");
         }
     }
 }

@@ -100,7 +100,7 @@ pub(super) fn read(
 ) -> Result<Report, String> {
     if stats.len() > CLUSTERS {
         return Err(format!(
-            "it has {} clusters; {CLUSTERS} is the limit",
+            "the report has {} clusters; the limit is {CLUSTERS}",
             stats.len()
         ));
     }
@@ -110,7 +110,7 @@ pub(super) fn read(
         report.covers = report.covers.max(covered(cluster).map_err(wrong)?);
         if cluster.upstream_locality_stats.len() > LOCALITIES {
             return Err(wrong(format!(
-                "it has {} localities; {LOCALITIES} is the limit",
+                "the report has {} localities; the limit is {LOCALITIES}",
                 cluster.upstream_locality_stats.len()
             )));
         }
@@ -165,11 +165,11 @@ fn covered(cluster: &ClusterStats) -> Result<Duration, String> {
         u64::try_from(interval.seconds),
         u32::try_from(interval.nanos),
     ) else {
-        return Err("its load_report_interval is negative".to_owned());
+        return Err("load_report_interval is negative".to_owned());
     };
     if nanos >= 1_000_000_000 || seconds > LONGEST.as_secs() {
         return Err(format!(
-            "its load_report_interval is no time, or longer than {LONGEST:?}"
+            "load_report_interval is invalid or longer than {LONGEST:?}"
         ));
     }
     Ok(Duration::new(seconds, nanos))
@@ -218,7 +218,7 @@ fn counted(
 fn timed(dialect: Dialect, locality: &UpstreamLocalityStats) -> Result<(u64, f64), String> {
     if locality.load_metric_stats.len() > METRICS {
         return Err(format!(
-            "a locality has {} metrics; {METRICS} is the limit",
+            "a locality has {} metrics; the limit is {METRICS}",
             locality.load_metric_stats.len()
         ));
     }
@@ -230,7 +230,9 @@ fn timed(dialect: Dialect, locality: &UpstreamLocalityStats) -> Result<(u64, f64
     let seconds = metric.total_metric_value;
     let longest = LONGEST.as_secs_f64() * metric.num_requests_finished_with_metric as f64;
     if !(0.0..=longest).contains(&seconds) {
-        return Err(format!("{ANSWER_SECONDS} is {seconds}, which is no time"));
+        return Err(format!(
+            "{ANSWER_SECONDS} is {seconds}, which is not a valid duration"
+        ));
     }
     Ok((metric.num_requests_finished_with_metric, seconds))
 }

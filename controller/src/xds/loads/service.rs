@@ -61,13 +61,13 @@ impl Counters {
     fn new(metrics: &Metrics) -> Self {
         let own = Self::default();
         metrics.register(|registry| {
-            let text = "Open streams of load reports";
+            let text = "Number of open load reporting (LRS) streams";
             registry.register("load_streams", text, own.streams.clone());
-            let text = "Load reports taken";
+            let text = "Load reports accepted";
             registry.register("load_reports", text, own.reports.clone());
-            let text = "Load reports refused";
+            let text = "Load reports rejected";
             registry.register("load_reports_refused", text, own.refused.clone());
-            let text = "Ports of services in load reports for which there was no room";
+            let text = "Service ports dropped from load reports because the load table was full";
             registry.register("load_lines_left_out", text, own.left_out.clone());
         });
         own
@@ -132,7 +132,7 @@ fn window(request: &api::LoadsRequest) -> Result<Duration, Status> {
         return Ok(window);
     }
     Err(Status::invalid_argument(format!(
-        "a window of {window:?} was asked for; {NARROWEST:?} to {KEEP:?} can be answered for"
+        "a window of {window:?} is out of range; use a window from {NARROWEST:?} to {KEEP:?}"
     )))
 }
 
@@ -157,7 +157,8 @@ impl LoadReportingService for LoadReports {
     ) -> Result<Response<Self::StreamLoadStatsStream>, Status> {
         let (_, extensions, mut reports) = request.into_parts();
         let link = extensions.get::<Link>().cloned();
-        let link = link.ok_or_else(|| Status::internal("the call came by no connection"))?;
+        let link =
+            link.ok_or_else(|| Status::internal("the request has no connection information"))?;
         if link.is_leaving() {
             return Err(leaving());
         }
@@ -168,7 +169,7 @@ impl LoadReportingService for LoadReports {
         let sends_all = first.node.iter().flat_map(|node| &node.client_features);
         if !sends_all.into_iter().any(|feature| feature == SENDS_ALL) {
             return Err(Status::failed_precondition(format!(
-                "the client does not say that it can report all of its clusters ({SENDS_ALL}): take a later one"
+                "the client does not support reporting all clusters (client feature {SENDS_ALL}); upgrade the client"
             )));
         }
         let stream = Reporting::begin(self.shared.clone(), own, &claim, link)?;

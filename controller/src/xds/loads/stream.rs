@@ -58,7 +58,7 @@ pub(super) fn asked(interval: Duration) -> LoadStatsResponse {
 }
 
 pub(super) fn leaving() -> Status {
-    Status::unavailable("this connection is ending: report to another controller")
+    Status::unavailable("this connection is closing; send load reports to another controller")
 }
 
 impl Reporting {
@@ -93,9 +93,9 @@ impl Reporting {
     ) {
         let node = self.node.clone();
         match self.hear(first, reports, expires).await {
-            Ended::ByClient => debug!(node, "a stream of load reports was ended by its client"),
+            Ended::ByClient => debug!(node, "load reporting stream closed by the client"),
             Ended::With(status) => {
-                info!(node, code = ?status.code(), reason = status.message(), "ends a stream of load reports");
+                info!(node, code = ?status.code(), reason = status.message(), "closing load reporting stream");
                 // A client that reads nothing learns it from the connection alone.
                 drop(answers.try_send(Err(status)));
             }
@@ -125,7 +125,7 @@ impl Reporting {
                     Err(_) => return Ended::ByClient,
                 },
                 () = tokio::time::sleep_until(expires) => {
-                    let text = "the certificate of this stream has expired: renew it and connect again";
+                    let text = "the client certificate of this stream has expired; renew it and reconnect";
                     return Ended::With(Status::unauthenticated(text));
                 }
                 () = self.link.leaving() => return Ended::With(leaving()),
@@ -138,7 +138,7 @@ impl Reporting {
         self.taken = self.taken.saturating_add(1);
         if self.taken > most(self.began.elapsed(), self.shared.interval) {
             return Err(Status::resource_exhausted(format!(
-                "reports come more than {OFTEN} times as often as every {:?}, which was asked for",
+                "load reports arrive more than {OFTEN} times as often as the requested interval of {:?}",
                 self.shared.interval
             )));
         }
@@ -146,7 +146,7 @@ impl Reporting {
         let other = request.node.as_ref().filter(|node| node.id != self.node);
         if let Some(other) = other {
             return Err(Status::permission_denied(format!(
-                "the stream of node {} reports for node {:.100?}",
+                "the stream of node {} sent a load report for another node, {:.100?}",
                 self.node, other.id
             )));
         }
@@ -154,7 +154,7 @@ impl Reporting {
         not_revoked(state.mesh(), &self.own)?;
         let read = report::read(state.mesh(), self.own.dialect, &request.cluster_stats);
         let report = read.map_err(|why| {
-            Status::invalid_argument(format!("a load report of {}: {why}", self.node))
+            Status::invalid_argument(format!("invalid load report from {}: {why}", self.node))
         })?;
         let left_out =
             self.shared

@@ -62,9 +62,11 @@ struct Slot {
 /// There is no room for another stream.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoRoom {
-    #[error("the workload has {STREAMS} streams of load reports already; that is the limit")]
+    #[error("the workload has reached the limit of {STREAMS} load reporting streams")]
     Streams,
-    #[error("{CLIENTS} clients report to this controller; that is the limit: connect to another")]
+    #[error(
+        "this controller has reached the limit of {CLIENTS} load reporting clients; connect to another controller"
+    )]
     Clients,
 }
 

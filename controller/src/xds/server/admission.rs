@@ -19,7 +19,7 @@ pub(in crate::xds) fn proved(extensions: &Extensions) -> Result<&Facts, Status> 
     let leaf = Caller::leaf_in(extensions).filter(|leaf| leaf.spiffe_id().is_some());
     leaf.ok_or_else(|| {
         Status::unauthenticated(
-            "xDS needs a workload's certificate: get one from the Identity service with a join token, then connect with it",
+            "xDS requires a workload certificate; get one from the Identity service with a join token, then connect with it",
         )
     })
 }
@@ -34,29 +34,33 @@ pub(in crate::xds) fn admit(
     let denied = |text: String| Err(Status::permission_denied(text));
     let id: SpiffeId = match spiffe_id.parse() {
         Ok(id) => id,
-        Err(failure) => return denied(format!("the certificate's name: {failure}")),
+        Err(failure) => {
+            return denied(format!(
+                "invalid identity in the client certificate: {failure}"
+            ));
+        }
     };
     let (Some(namespace), Some(account)) = (id.namespace(), id.service_account()) else {
-        return denied(format!("{id} is not a workload's identity"));
+        return denied(format!("{id} is not a workload identity"));
     };
     if id.trust_domain() != mesh.trust_domain() {
         return denied(format!(
-            "{id} is of another trust domain than {:?}",
+            "{id} is not in the trust domain {:?}",
             mesh.trust_domain()
         ));
     }
-    let node =
-        node.ok_or_else(|| Status::invalid_argument("the stream's first request has no node"))?;
+    let node = node
+        .ok_or_else(|| Status::invalid_argument("the first request of the stream has no node"))?;
     let claim = Claim::read(node).map_err(|wrong| Status::invalid_argument(wrong.to_string()))?;
     let dialect = Dialect::of(&claim.agent).ok_or_else(|| {
         Status::unimplemented(format!(
-            "clients of the kind {:?} are not served, only {NATIVE_AGENT:?}, {ENVOY_AGENT:?} and what begins with {GRPC_AGENTS:?}",
+            "unsupported user agent {:?}; supported are {NATIVE_AGENT:?}, {ENVOY_AGENT:?} and names that start with {GRPC_AGENTS:?}",
             claim.agent
         ))
     })?;
     if claim.namespace != namespace || claim.service_account != account {
         return denied(format!(
-            "node {} of service account {:?} cannot be {id}: a workload is in its identity's namespace and has its account",
+            "node {} with service account {:?} does not match the identity {id}; a workload must have the namespace and service account of its identity",
             claim.id(),
             claim.service_account
         ));

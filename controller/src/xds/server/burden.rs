@@ -98,7 +98,7 @@ impl Burden {
 
 fn refused(refusal: TooMuch) -> Status {
     Status::resource_exhausted(format!(
-        "{refusal}: ask for fewer names, or by fewer streams"
+        "{refusal}; subscribe to fewer resources or open fewer streams"
     ))
 }
 

@@ -69,7 +69,7 @@ fn errors(response: &Response) -> Vec<ResourceError> {
         error_detail: Some(Status {
             code: NOT_FOUND,
             message: format!(
-                "{} {name:?} does not exist, or not for this client",
+                "{} {name:?} does not exist or is not visible to this client",
                 response.kind.short()
             ),
             ..Default::default()

@@ -39,7 +39,8 @@ impl Gate {
 
     /// A state that is at least as new as everything that anybody had seen before the call.
     pub(super) async fn read(&self) -> Answer {
-        let stopping = || AgreementError::Unavailable("this controller is stopping".to_owned());
+        let stopping =
+            || AgreementError::Unavailable("this controller is shutting down".to_owned());
         let (sender, answer) = oneshot::channel();
         self.waiting.send(sender).await.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())?
@@ -66,7 +67,7 @@ async fn run(
         }
         let answer = tokio::time::timeout(READ_LIMIT, agreement.read()).await;
         let late =
-            |_| AgreementError::Unavailable(format!("no quorum answered within {READ_LIMIT:?}"));
+            |_| AgreementError::Unavailable(format!("no quorum responded within {READ_LIMIT:?}"));
         let answer = answer.map_err(late).and_then(|answer| answer);
         for one in waiting {
             // A stream that has gone meanwhile does not need it any more.

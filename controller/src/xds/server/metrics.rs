@@ -40,7 +40,7 @@ impl XdsMetrics {
             ..Self::default()
         };
         metrics.register(|registry| {
-            registry.register("xds_streams", "Open xDS streams", own.streams.clone());
+            registry.register("xds_streams", "Number of open xDS streams", own.streams.clone());
             registry.register("xds_responses", "xDS responses sent, by type", responses);
             registry.register(
                 "xds_resource_bytes",
@@ -49,17 +49,17 @@ impl XdsMetrics {
             );
             registry.register(
                 "xds_nacks",
-                "xDS responses that clients rejected, by type",
+                "xDS responses rejected (NACKed) by clients, by type",
                 own.nacks.clone(),
             );
             registry.register(
                 "xds_stuck_streams",
-                "xDS streams closed because the client read or answered nothing",
+                "xDS streams closed because the client stopped reading or acknowledging responses",
                 own.stuck.clone(),
             );
             registry.register(
                 "xds_moved_streams",
-                "xDS streams sent to other controllers because this one had more than its share, or was cut off",
+                "xDS streams closed to move clients to other controllers, because this controller had more than its share or was partitioned",
                 own.moved.clone(),
             );
         });

@@ -42,11 +42,11 @@ pub(super) async fn open(
 ) -> Result<http::Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let link = head.extensions.get::<Link>().cloned();
-    let link = link.ok_or_else(|| Status::internal("the call came by no connection"))?;
+    let link = link.ok_or_else(|| Status::internal("the request has no connection information"))?;
     // A client may not have read yet that its connection is to go.
     if link.is_leaving() {
         return Err(Status::unavailable(
-            "this connection is ending: connect to another controller",
+            "this connection is closing; connect to another controller",
         ));
     }
     let leaf = proved(&head.extensions)?;
@@ -106,9 +106,9 @@ pub(super) async fn open(
 pub(in crate::xds) async fn first<T>(requests: &mut Streaming<T>) -> Result<T, Status> {
     let first = tokio::time::timeout(FIRST_REQUEST, requests.message()).await;
     let silence =
-        |_| Status::deadline_exceeded(format!("no request came within {FIRST_REQUEST:?}"));
+        |_| Status::deadline_exceeded(format!("no request received within {FIRST_REQUEST:?}"));
     let first = first.map_err(silence)??;
-    first.ok_or_else(|| Status::invalid_argument("the stream has no request"))
+    first.ok_or_else(|| Status::invalid_argument("the stream closed before its first request"))
 }
 
 /// Waits until this controller has applied all that any client can have seen. `true`: it could not be confirmed, and
@@ -118,10 +118,10 @@ async fn confirm(shared: &Shared, claim: &Claim, first: &Asked) -> Result<bool, 
         Ok(state) => state,
         Err(failure) => {
             if claim.view.is_some() || first.brings_state() {
-                let text = format!("no quorum: {failure}; keep what you have and connect again");
+                let text = format!("no quorum: {failure}; keep the current config and reconnect");
                 return Err(Status::unavailable(text));
             }
-            warn!(node = claim.id(), %failure, "serves an unconfirmed view to a client that has none");
+            warn!(node = claim.id(), %failure, "no quorum; serving possibly stale config to a client that has none");
             return Ok(true);
         }
     };
@@ -134,7 +134,7 @@ async fn confirm(shared: &Shared, claim: &Claim, first: &Asked) -> Result<bool, 
     let applied = published.wait_for(|one: &Arc<Published>| one.version >= wanted);
     let behind = || {
         Status::unavailable(format!(
-            "this controller has not yet applied {wanted}: connect to another"
+            "this controller has not yet applied version {wanted}; connect to another controller"
         ))
     };
     tokio::time::timeout(CATCH_UP, applied)
@@ -148,7 +148,7 @@ async fn confirm(shared: &Shared, claim: &Claim, first: &Asked) -> Result<bool, 
 fn not_ahead(claim: &Claim, here: MeshVersion) -> Result<(), Status> {
     match claim.view.filter(|held| *held > here) {
         Some(held) => Err(Status::unavailable(format!(
-            "the client has seen {held}, this controller is at {here}: connect to another"
+            "the client has seen version {held}, but this controller is at {here}; connect to another controller"
         ))),
         None => Ok(()),
     }

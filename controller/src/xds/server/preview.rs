@@ -101,7 +101,7 @@ async fn settled(shared: &Shared, index: u64) -> Result<(Arc<State>, Arc<Publish
             return Ok((state, now));
         }
         if Instant::now() >= deadline {
-            let text = format!("this controller is not at mesh index {index} yet: ask again");
+            let text = format!("this controller has not reached mesh index {index} yet; try again");
             return Err(Status::unavailable(text));
         }
         tokio::time::sleep(FOLLOW_PAUSE).await;

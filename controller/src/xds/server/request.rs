@@ -57,7 +57,7 @@ impl Asked {
             return Ok(());
         }
         Err(Status::invalid_argument(format!(
-            "{} serves {kind} alone: ask for {url:?} on an aggregated stream",
+            "{} serves only {kind}; request {url:?} on an aggregated (ADS) stream",
             service.name
         )))
     }
@@ -77,7 +77,7 @@ impl Decoder for RequestDecoder {
             Form::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(Asked::State),
         };
         let wrong = |failure: prost::DecodeError| {
-            Status::invalid_argument(format!("not a discovery request: {failure}"))
+            Status::invalid_argument(format!("invalid discovery request: {failure}"))
         };
         asked.map(Some).map_err(wrong)
     }

@@ -43,7 +43,7 @@ impl Service<http::Request<Body>> for Discovery {
             let answer = match found {
                 Some((service, form)) => open(shared, service, form, request).await,
                 None => Err(Status::unimplemented(format!(
-                    "{} is not served: resources come by the streaming methods",
+                    "{} is not implemented; use the streaming methods",
                     request.uri().path()
                 ))),
             };

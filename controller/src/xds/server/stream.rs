@@ -125,7 +125,7 @@ impl Stream {
             self.take(request.transpose(), now)?;
         }
         if now >= self.expires {
-            let text = "the certificate of this stream has expired: renew it and connect again";
+            let text = "the client certificate of this stream has expired; renew it and reconnect";
             return Err(Status::unauthenticated(text).into());
         }
         let response = match self.next() {
@@ -203,7 +203,7 @@ impl Stream {
                 node = self.entry.node(),
                 kind = kind.short(),
                 reason,
-                "rejects what it was sent"
+                "client rejected a config update (NACK)"
             );
             let nacks = &self.shared.metrics.nacks;
             nacks.get_or_create(&Labels::of(kind)).inc();
@@ -219,7 +219,7 @@ impl Stream {
             self.oddities.unknown_type = true;
             info!(
                 node,
-                url, "asks for a type that is not served, and gets no answer"
+                url, "ignoring a request for an unsupported resource type"
             );
         }
         let other = request.node().filter(|other| other.id != node);
@@ -228,7 +228,7 @@ impl Stream {
             warn!(
                 node,
                 other = other.id,
-                "names another node later on, which is ignored"
+                "ignoring a different node ID in a later request on the stream"
             );
         }
     }
@@ -251,7 +251,7 @@ impl Stream {
         let is_told = is_native && self.shared.isolation().is_some();
         is_told.then(|| ControlPlane {
             identifier: format!(
-                "{} is cut off from the other controllers, which may know more: `maille check` says what to do",
+                "{} is partitioned from the other controllers, so its config may be stale; run `maille check`",
                 self.shared.controller
             ),
         })
@@ -267,7 +267,7 @@ impl Stream {
             self.shared.metrics.stuck.inc();
             // With the stream goes its connection: what a client does not read would stay in its buffers.
             self.link.leave();
-            return Err(stuck("answered").into());
+            return Err(stuck("acknowledged").into());
         }
         self.beat_at = now + BEAT;
         let isolated = self.shared.isolation();
@@ -280,11 +280,15 @@ impl Stream {
 
     fn leaving(&self) -> Status {
         let why = match self.shared.stopping.is_cancelled() {
-            true => "is stopping",
-            false if self.shared.isolation().is_some() => "is cut off from the others",
+            true => "is shutting down",
+            false if self.shared.isolation().is_some() => {
+                "is partitioned from the other controllers"
+            }
             false => "has more than its share of clients",
         };
-        Status::unavailable(format!("this controller {why}: connect to another"))
+        Status::unavailable(format!(
+            "this controller {why}; connect to another controller"
+        ))
     }
 
     /// The end of the response: its status, where there is somebody to tell.
@@ -292,12 +296,12 @@ impl Stream {
         let node = self.entry.node();
         let status = match ended {
             Ended::ByClient => {
-                debug!(node, "an xDS stream was ended by its client");
+                debug!(node, "xDS stream closed by the client");
                 return None;
             }
             Ended::With(status) => status,
         };
-        info!(node, code = ?status.code(), reason = status.message(), "ends an xDS stream");
+        info!(node, code = ?status.code(), reason = status.message(), "closing xDS stream");
         let mut trailers = HeaderMap::new();
         let written = status.add_header(&mut trailers);
         written.ok().map(|()| Frame::trailers(trailers))
@@ -313,7 +317,7 @@ impl Drop for Stream {
 /// What a client did not do for too long.
 pub(super) fn stuck(what: &str) -> Status {
     Status::unavailable(format!(
-        "nothing was {what} for {PATIENCE:?}: connect again"
+        "the client has not {what} any response for {PATIENCE:?}; reconnect"
     ))
 }
 

@@ -204,14 +204,14 @@ async fn h3_a_node_is_bound_to_its_certificate() {
         Some("spiffe://other/ns/shop/sa/web"),
         claim(),
         denied,
-        "another trust domain",
+        "is not in the trust domain",
     )
     .await;
     check_refused(
         Some("spiffe://test.mesh/ns/shop/sa/api"),
         claim(),
         denied,
-        "cannot be",
+        "does not match the identity",
     )
     .await;
     let api = Claim {
@@ -229,7 +229,7 @@ async fn h3_a_node_is_bound_to_its_certificate() {
         namespace: "other".into(),
         ..claim()
     };
-    check_refused(Some(WEB), elsewhere, denied, "cannot be").await;
+    check_refused(Some(WEB), elsewhere, denied, "does not match the identity").await;
     let other = Claim {
         agent: "other".into(),
         ..claim()
@@ -251,7 +251,13 @@ async fn a_client_that_has_seen_more_is_sent_elsewhere() {
         }),
         ..claim()
     };
-    check_refused(Some(WEB), future, Code::Unavailable, "has seen 7.900").await;
+    check_refused(
+        Some(WEB),
+        future,
+        Code::Unavailable,
+        "has seen version 7.900",
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -270,7 +276,10 @@ async fn without_quorum_only_a_client_with_nothing_is_served() {
     fresh.set_node(seen.message());
     let status = stage.connect(&mut fresh).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status}");
-    assert!(status.message().contains("keep what you have"), "{status}");
+    assert!(
+        status.message().contains("keep the current config"),
+        "{status}"
+    );
 }
 
 /// Looks of a controller that is cut off, as in a minute. Answers how many streams went.
@@ -291,7 +300,7 @@ async fn a_controller_that_is_cut_off_sends_its_clients_away() {
         }
     };
     assert_eq!(status.code(), Code::Unavailable, "{status}");
-    assert!(status.message().contains("cut off"), "{status}");
+    assert!(status.message().contains("is partitioned"), "{status}");
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ pub(super) async fn client_status(
     let silent = silent.await;
     if too_much {
         return Err(Status::resource_exhausted(format!(
-            "the answer has more than {BYTES} bytes: match fewer nodes, or set exclude_resource_contents"
+            "the response exceeds {BYTES} bytes; match fewer nodes, or set exclude_resource_contents"
         )));
     }
     let id = |client: &ClientConfig| client.node.as_ref().map(|node| node.id.clone());

@@ -1,4 +1,4 @@
-//! The dialect of stock Envoy: `docs/envoy.md` says what it carries. One file per kind of resource.
+//! The dialect of stock Envoy: `docs/guides/envoy.md` says what it carries. One file per kind of resource.
 //!
 //! As in the native dialect, a translation is a function of the mesh and a name. What is everybody's (services, their routes, clusters and endpoints)
 //! is made once and shared by all Envoys; what is a workload's own (its inbound and outbound listeners, its application, its rules) carries its name.

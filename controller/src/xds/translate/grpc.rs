@@ -1,4 +1,4 @@
-//! The dialect of programs with gRPC's xDS in them: `docs/grpc.md` says what it carries. One file per kind of resource.
+//! The dialect of programs with gRPC's xDS in them: `docs/guides/proxyless-grpc.md` says what it carries. One file per kind of resource.
 //!
 //! A program asks for everything by its name. A client begins with the name that it calls, a server with the address that it is bound to; what a gRPC
 //! library cannot do is left out where it is tuning, and refused where leaving it out would let through what must not be.

@@ -1,4 +1,4 @@
-//! The native dialect: `docs/native-dialect.md` is its contract. One file per kind of resource.
+//! The native dialect: `docs/reference/native-xds.md` is its contract. One file per kind of resource.
 //!
 //! A translation is a function of the mesh and a name. It reads no clock and keeps no order but the mesh's own, so that
 //! equal meshes give equal bytes on every controller.

@@ -179,13 +179,13 @@ fn check_refused(stats: &[ClusterStats], words: &str) {
 #[test]
 fn a_report_beyond_every_bound_is_refused_and_its_cluster_named() {
     let many = vec![ClusterStats::default(); CLUSTERS + 1];
-    check_refused(&many, "it has 32769 clusters; 32768 is the limit");
+    check_refused(&many, "the report has 32769 clusters; the limit is 32768");
     let far = vec![UpstreamLocalityStats::default(); LOCALITIES + 1];
-    let expected = "cluster \"shop/web:80\": it has 257 localities; 256 is the limit";
+    let expected = "cluster \"shop/web:80\": the report has 257 localities; the limit is 256";
     check_refused(&[cluster("shop/web:80", far)], expected);
     let mut metrics = locality();
     metrics.load_metric_stats = vec![EndpointLoadMetricStats::default(); METRICS + 1];
-    let expected = "a locality has 257 metrics; 256 is the limit";
+    let expected = "a locality has 257 metrics; the limit is 256";
     check_refused(&[cluster("shop/web:80", vec![metrics])], expected);
     let long = "x".repeat(5_000);
     let far = vec![UpstreamLocalityStats::default(); LOCALITIES + 1];
@@ -206,10 +206,7 @@ fn a_time_that_is_none_is_refused() {
     ] {
         let mut wrong = cluster("shop/web:80", Vec::new());
         wrong.load_report_interval = Some(protobuf::Duration { seconds, nanos });
-        check_refused(
-            &[wrong],
-            "cluster \"shop/web:80\": its load_report_interval",
-        );
+        check_refused(&[wrong], "cluster \"shop/web:80\": load_report_interval");
     }
 }
 

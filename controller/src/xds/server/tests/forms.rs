@@ -157,7 +157,7 @@ async fn a_client_that_stays_at_a_controller_that_is_cut_off_is_told() {
     let second = delta(TypeUrl::Secret.as_str(), &["roots/test.mesh"]);
     stream.send(second).await.unwrap();
     let told = stream.receive().await.unwrap().control_plane.unwrap();
-    assert!(told.identifier.contains("c1 is cut off"), "{told:?}");
+    assert!(told.identifier.contains("c1 is partitioned"), "{told:?}");
 }
 
 #[tokio::test]

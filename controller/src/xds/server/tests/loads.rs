@@ -145,7 +145,13 @@ async fn a_node_must_be_the_callers_as_for_resources() {
     let own = || request(Some(node(&claim())), vec![called(1)]);
     check_refused(None, own(), Code::Unauthenticated, "certificate").await;
     let other = "spiffe://test.mesh/ns/shop/sa/other";
-    check_refused(Some(other), own(), Code::PermissionDenied, "cannot be").await;
+    check_refused(
+        Some(other),
+        own(),
+        Code::PermissionDenied,
+        "does not match the identity",
+    )
+    .await;
     let without = request(None, vec![called(1)]);
     check_refused(Some(WEB), without, Code::InvalidArgument, "no node").await;
     let stranger = Claim {
@@ -178,12 +184,12 @@ async fn a_bad_report_ends_its_stream_with_the_reason_and_nothing_of_it_is_kept(
         ..claim()
     };
     let bad = request(Some(node(&other)), vec![called(1)]);
-    let text = "node shop/web-1 reports for node \"shop/web-2\"";
+    let text = "node shop/web-1 sent a load report for another node, \"shop/web-2\"";
     check_ended(bad, Code::PermissionDenied, text).await;
     let mut wrong = called(1);
     wrong.upstream_locality_stats = vec![UpstreamLocalityStats::default(); 257];
     let bad = request(None, vec![called(1), wrong]);
-    let text = "a load report of shop/web-1: cluster \"shop/web:80\": it has 257 localities";
+    let text = "invalid load report from shop/web-1: cluster \"shop/web:80\": the report has 257 localities";
     check_ended(bad, Code::InvalidArgument, text).await;
     let large = ClusterStats {
         cluster_name: "x".repeat(5 << 20),
