@@ -39,7 +39,7 @@ use sidecars::Ground;
 pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let namespaces = !args.no_netns && geteuid().is_root();
     if !args.no_netns && !namespaces {
-        say("not root: running on loopback with explicit listeners (as with --no-netns)");
+        say("not running as root: using loopback with explicit listeners (same as --no-netns)");
     }
     let missing = if namespaces {
         namespaces::missing_programs()
@@ -47,10 +47,13 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
         Vec::new()
     };
     if !missing.is_empty() {
-        let next = format!("`apt-get install {}`, or use --no-netns", missing.join(" "));
+        let next = format!(
+            "run `apt-get install {}`, or pass --no-netns",
+            missing.join(" ")
+        );
         return Err(Failure::new(
             Exit::NotFound,
-            "network namespaces need programs that are not installed",
+            "the programs needed to create network namespaces are not installed",
         )
         .next(next));
     }
@@ -77,7 +80,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
         result = drive(args, printer, (&run, &layout), (envoy.as_deref(), python.as_deref())) => result,
         result = interrupted(args.check) => result,
     };
-    say("removing everything");
+    say("cleaning up");
     let cleaned = janitor::clean(&run, args.keep).await;
     if args.keep {
         say(&format!(
@@ -90,7 +93,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let ended = janitor
         .wait()
         .await
-        .map_err(|error| Failure::failed("wait for the janitor").caused_by(error));
+        .map_err(|error| Failure::failed("cannot wait for the cleanup process").caused_by(error));
     result.and(cleaned).and(ended.map(drop))
 }
 
@@ -113,8 +116,10 @@ async fn drive(
 
 /// Waits for Ctrl-C or SIGTERM. They end the demo, which is what it is ended by; they interrupt the checks.
 async fn interrupted(checking: bool) -> Outcome {
-    let listen =
-        |kind| signal(kind).map_err(|error| Failure::failed("listen for signals").caused_by(error));
+    let listen = |kind| {
+        signal(kind)
+            .map_err(|error| Failure::failed("cannot install signal handlers").caused_by(error))
+    };
     let (mut interrupt, mut terminate, mut hangup) = (
         listen(SignalKind::interrupt())?,
         listen(SignalKind::terminate())?,
@@ -128,7 +133,7 @@ async fn interrupted(checking: bool) -> Outcome {
     if checking {
         Err(Failure::new(
             Exit::Interrupted,
-            "interrupted before the checks were done",
+            "interrupted before the checks finished",
         ))
     } else {
         Ok(())

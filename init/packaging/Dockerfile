@@ -1,4 +1,4 @@
-# The image of what redirects a pod's traffic: it calls iptables and ip. After `make release`:
+# The image that redirects a pod's traffic. It needs iptables and ip. After `make release`:
 #   docker build --file init/packaging/Dockerfile --tag maille-init target/release-bin
 FROM debian:12-slim
 RUN apt-get update \
@@ -6,5 +6,6 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 COPY maille-init /usr/bin/
 ENTRYPOINT ["/usr/bin/maille-init"]
-# It does not listen to signals, and leaves nothing half done. So a pod that is deleted while it waits for the sidecar ends at once.
+# The process does not handle signals and can be killed safely. With SIGKILL, a pod that is deleted
+# while it waits for the sidecar terminates immediately.
 STOPSIGNAL SIGKILL

@@ -147,7 +147,7 @@ fn verify(settings: &Settings, args: &Args) -> Result<Outcome, Failure> {
         verify::family(settings, Family::V6)?;
     }
     Ok(Outcome {
-        notes: vec!["the traffic here is redirected".to_owned()],
+        notes: vec!["traffic is redirected".to_owned()],
         ..Outcome::default()
     })
 }
@@ -174,12 +174,10 @@ fn sides(args: &Args, notes: &mut Vec<String>) -> Result<Vec<Side>, Failure> {
         (_, None) => {}
         (Ipv6::On, Some(v6)) => sides.push(v6?),
         (_, Some(v6)) => match (system::ipv6_state()?, v6) {
-            (Ipv6State::Absent, _) => {
-                notes.push("IPv6 is off here: only IPv4 is handled".to_owned())
-            }
+            (Ipv6State::Absent, _) => notes.push("IPv6 is disabled: skipping IPv6".to_owned()),
             (_, Ok(side)) => sides.push(side),
             (Ipv6State::LoopbackOnly, Err(failure)) => notes.push(format!(
-                "IPv6 is left out, only lo has an address of it: {failure}"
+                "skipping IPv6, because only lo has an IPv6 address: {failure}"
             )),
             (Ipv6State::InUse, Err(failure)) => {
                 return Err(Failure::Ipv6 {
@@ -202,7 +200,8 @@ fn compare(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<
     }
     if outcome.code == EXIT_DIFFERS {
         outcome.notes.push(
-            "run maille-init with the same options and without --check to put it right".to_owned(),
+            "to fix the differences, run maille-init with the same options but without --check"
+                .to_owned(),
         );
     }
     Ok(outcome)
@@ -227,7 +226,7 @@ fn set(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outc
         if differences(&plan, &side.table, &routes).is_empty() {
             outcome
                 .notes
-                .push(format!("{}: already as it should be", side.family));
+                .push(format!("{}: already up to date", side.family));
             continue;
         }
         let transaction = render::transaction(&plan, &side.table);
@@ -251,7 +250,7 @@ fn set(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outc
         done = Some(side.family);
         outcome
             .notes
-            .push(format!("{}: redirection is set", side.family));
+            .push(format!("{}: redirection installed", side.family));
     }
     Ok(outcome)
 }
@@ -303,9 +302,9 @@ fn remove(args: &Args) -> Result<Outcome, Failure> {
             system::delete_route(side.family, &route.dst)?;
         }
         let what = if transaction.is_none() && routes.is_empty() {
-            "nothing of ours was there"
+            "nothing to remove"
         } else {
-            "redirection is removed"
+            "redirection removed"
         };
         outcome.notes.push(format!("{}: {what}", side.family));
     }

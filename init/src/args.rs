@@ -19,60 +19,63 @@ const DEFAULT_VIRTUAL_V6: &str = "fd4d:6169:6c6c:65::/64";
 /// How programs of this host find names.
 const NAME_SERVICES: &str = "/etc/nsswitch.conf";
 
-/// Whether IPv6 is redirected.
+/// Whether to redirect IPv6 traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Ipv6 {
-    /// Where IPv6 is in use; an error where it is in use and cannot be redirected.
+    /// Redirect IPv6 if it is in use. Fail if it is in use but cannot be redirected.
     Auto,
-    /// Always; an error where it cannot be.
+    /// Always redirect IPv6. Fail if that is not possible.
     On,
-    /// Never; what is there is left alone.
+    /// Never redirect IPv6. Existing IPv6 rules are not changed.
     Off,
 }
 
-/// Which iptables programs are used.
+/// The iptables variant to use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Variant {
-    /// The one that already holds our rules, else the first that works of `iptables`, `iptables-nft`, `iptables-legacy`.
+    /// Use the variant that already has Maille's rules, otherwise the first that works of
+    /// `iptables`, `iptables-nft` and `iptables-legacy`.
     Auto,
-    /// `iptables-nft`.
+    /// Use `iptables-nft`.
     Nft,
-    /// `iptables-legacy`.
+    /// Use `iptables-legacy`.
     Legacy,
 }
 
-/// Which questions to DNS servers go to the proxy.
+/// Which DNS queries are redirected to the proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DnsMode {
-    /// None.
+    /// Do not redirect DNS queries.
     Off,
-    /// Those to the name servers in --resolv-conf, so that a local resolver's own questions pass.
+    /// Redirect queries to the name servers in --resolv-conf. A local resolver's upstream queries
+    /// are not redirected.
     Servers,
-    /// All.
+    /// Redirect all DNS queries.
     All,
 }
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done; with --check: everything is as it should be
-  1  --check found differences (they are on stdout), or --verify no redirection
-  2  the command line is wrong
-  3  not permitted: needs root, or the capabilities NET_ADMIN and NET_RAW
+  0  success; with --check, no differences
+  1  --check found differences (printed to stdout), or --verify found no redirection
+  2  invalid arguments
+  3  permission denied: requires root, or the capabilities NET_ADMIN and NET_RAW
   4  iptables or ip is not installed
-  5  the kernel lacks a table, a match or a target
-  6  refused for another reason";
+  5  the kernel lacks a required iptables table, match or target
+  6  any other failure";
 
-/// Redirects traffic to Maille's sidecar with iptables, once, and ends.
+/// Install the iptables rules that redirect traffic to the Maille sidecar, then exit.
 ///
-/// Run it in the network namespace that it is meant for. It may be repeated: the same command gives the same rules. Each family's rules are
-/// set in one transaction a table.
+/// Run this command in the network namespace whose traffic you want to redirect. It is idempotent.
+/// The rules are installed in one transaction per table and IP family.
 #[derive(Debug, Parser)]
 #[command(name = "maille-init", version, after_help = EXIT_CODES, args_conflicts_with_subcommands = true)]
 pub struct CommandLine {
     /// What is done where no command is named.
     #[command(flatten)]
     pub args: Args,
-    /// Sets the rules, and then waits until the proxy is ready, however long that takes. Every ten seconds it says why that is not.
+    /// Install the rules, then wait without a timeout until the proxy is ready. Logs the reason for
+    /// waiting every 10 seconds.
     #[arg(long, group = "action")]
     pub await_proxy: bool,
     /// Something else.
@@ -83,26 +86,27 @@ pub struct CommandLine {
 /// What else there is to do than to redirect.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Has a node redirect the traffic of its pods: makes this program a plugin of its container runtime's (CNI), and watches that it stays one.
+    /// Install maille-init as a chained CNI plugin on this node, and reinstall it whenever the CNI
+    /// configuration changes.
     Cni(Cni),
 }
 
 /// `maille-init cni`
 #[derive(Debug, Clone, clap::Args)]
 pub struct Cni {
-    /// Where the container runtime looks for its plugins.
+    /// The container runtime's CNI plugin directory.
     #[arg(long, value_name = "DIR", default_value = "/opt/cni/bin")]
     pub bin_dir: PathBuf,
 
-    /// Where it looks for the configuration of its network. The first by name counts.
+    /// The container runtime's CNI configuration directory. The first file in name order is used.
     #[arg(long, value_name = "DIR", default_value = "/etc/cni/net.d")]
     pub conf_dir: PathBuf,
 
-    /// Takes the plugin out of that configuration, and watches that it stays out.
+    /// Remove the plugin from the CNI configuration, and keep it removed.
     #[arg(long)]
     pub remove: bool,
 
-    /// Ends as soon as that is done.
+    /// Exit once the plugin is installed or removed, instead of watching for changes.
     #[arg(long)]
     pub once: bool,
 }
@@ -111,15 +115,17 @@ pub struct Cni {
 #[derive(Debug, Clone, Parser)]
 #[command(name = "maille-init")]
 pub struct Args {
-    /// pod: all TCP in and out. host: outbound only the virtual ranges, inbound only --inbound-ports.
+    /// Which traffic to redirect. pod: all inbound and outbound TCP. host: only outbound traffic to
+    /// virtual IPs and inbound traffic to --inbound-ports.
     #[arg(long, value_enum, default_value = "pod")]
     pub mode: Mode,
 
-    /// The user that the proxy runs as; its traffic is never redirected. Without this and --proxy-gid: 2740.
+    /// The proxy's user ID. Its traffic is never redirected. Defaults to 2740 unless --proxy-gid is
+    /// set.
     #[arg(long, value_name = "UID")]
     pub proxy_uid: Option<u32>,
 
-    /// The group that the proxy runs as; its traffic is never redirected.
+    /// The proxy's group ID. Its traffic is never redirected.
     #[arg(long, value_name = "GID")]
     pub proxy_gid: Option<u32>,
 
@@ -127,11 +133,11 @@ pub struct Args {
     #[arg(long, value_name = "PORT", default_value_t = 4740, value_parser = clap::value_parser!(u16).range(1..))]
     pub outbound_port: u16,
 
-    /// The proxy's mesh port, where redirected inbound connections go too.
+    /// The proxy's mesh port, which also receives redirected inbound connections.
     #[arg(long, value_name = "PORT", default_value_t = 4743, value_parser = clap::value_parser!(u16).range(1..))]
     pub mesh_port: u16,
 
-    /// The proxy's port for probes and metrics, reached directly.
+    /// The proxy's port for probes and metrics. It is not redirected.
     #[arg(long, value_name = "PORT", default_value_t = 4791, value_parser = clap::value_parser!(u16).range(1..))]
     pub metrics_port: u16,
 
@@ -139,63 +145,68 @@ pub struct Args {
     #[arg(long, value_name = "PORT", default_value_t = 4753, value_parser = clap::value_parser!(u16).range(1..))]
     pub dns_port: u16,
 
-    /// Which questions to DNS servers (port 53, UDP and TCP) go to the proxy.
+    /// Which DNS queries (port 53, UDP and TCP) to redirect to the proxy.
     #[arg(long, value_enum, default_value = "off")]
     pub dns: DnsMode,
 
-    /// Where --dns=servers finds the name servers.
+    /// The file that lists the name servers for --dns=servers.
     #[arg(long, value_name = "FILE", default_value = "/etc/resolv.conf")]
     pub resolv_conf: PathBuf,
 
-    /// Networks of virtual addresses, IPv4 or IPv6: redirected in both modes, and routed to the loopback interface.
+    /// Virtual IP ranges, IPv4 or IPv6. They are redirected in both modes and routed to the
+    /// loopback interface.
     #[arg(long, value_name = "CIDR", value_delimiter = ',', default_values = [DEFAULT_VIRTUAL_V4, DEFAULT_VIRTUAL_V6])]
     pub virtual_range: Vec<IpNet>,
 
-    /// Host mode: the ports of the application that are redirected inbound, for example 8080,9000-9010.
+    /// Host mode: application ports whose inbound traffic is redirected, for example
+    /// 8080,9000-9010.
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     pub inbound_ports: Vec<PortRange>,
 
-    /// Ports of the application that are reached directly.
+    /// Inbound ports that bypass the proxy.
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     pub skip_inbound_ports: Vec<PortRange>,
 
-    /// Pod mode: ports of others that are called directly (those of virtual addresses never are).
+    /// Pod mode: outbound ports that bypass the proxy. Traffic to virtual IPs is still redirected.
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     pub skip_outbound_ports: Vec<PortRange>,
 
-    /// Networks that are called directly.
+    /// Destination networks whose outbound traffic bypasses the proxy.
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub skip_destinations: Vec<IpNet>,
 
-    /// Networks whose calls come in directly.
+    /// Source networks whose inbound traffic bypasses the proxy.
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
     pub skip_sources: Vec<IpNet>,
 
-    /// Whether IPv6 is redirected.
+    /// Whether to redirect IPv6 traffic.
     #[arg(long, value_enum, default_value = "auto")]
     pub ipv6: Ipv6,
 
-    /// Which iptables programs are used.
+    /// The iptables variant to use.
     #[arg(long, value_enum, default_value = "auto")]
     pub iptables: Variant,
 
-    /// Sets no routes for the virtual ranges.
+    /// Do not add routes for the virtual IP ranges.
     #[arg(long)]
     pub no_routes: bool,
 
-    /// Prints what would be set on a machine without rules of ours, and changes nothing. Needs no rights.
+    /// Print the rules and routes for a machine that has none of Maille's yet. Changes nothing and
+    /// needs no privileges.
     #[arg(long, group = "action")]
     pub simulate: bool,
 
-    /// Changes nothing; says on stdout what differs from these options.
+    /// Compare the installed rules and routes with these options, and print the differences to
+    /// stdout. Changes nothing.
     #[arg(long, group = "action")]
     pub check: bool,
 
-    /// Changes nothing, and needs no rights: fails where a connection does not come out at the proxy's port. Run it before the proxy, as another user.
+    /// Fail unless a test connection is redirected to the proxy's port. Changes nothing and needs
+    /// no privileges. Run it before the proxy starts, as a different user.
     #[arg(long, group = "action")]
     pub verify: bool,
 
-    /// Takes away all rules and routes of ours, whatever options they were set with.
+    /// Remove all of Maille's rules and routes, regardless of the options they were installed with.
     #[arg(long, group = "action")]
     pub remove: bool,
 }
@@ -212,7 +223,7 @@ impl Args {
             .find(|range| range.prefix_len() == 0)
         {
             mistakes.push(format!(
-                "--virtual-range {range} is everything: for that there is --mode=pod"
+                "--virtual-range {range} covers all addresses: use --mode=pod to redirect all traffic"
             ));
         }
         let dns = self.dns_servers(&mut mistakes)?;
@@ -245,7 +256,7 @@ impl Args {
         let mut warnings = Vec::new();
         if owner.uid == Some(0) || owner.gid == Some(0) {
             warnings.push(
-                "the proxy is known as root: nothing that root runs will be redirected".to_owned(),
+                "the proxy's user or group is root: traffic from processes that run as root will not be redirected".to_owned(),
             );
         }
         let is_by_servers = self.mode == Mode::Host && self.dns == DnsMode::Servers;
@@ -253,8 +264,8 @@ impl Args {
             && std::fs::read_to_string(NAME_SERVICES).is_ok_and(|text| passes_by(&text))
         {
             warnings.push(format!(
-                "programs here do not ask the servers in {} for names, but systemd-resolved (`resolve` in {NAME_SERVICES}): those of the mesh are unknown to them. \
-                 docs/hosts.md has what to do under \"Names of the mesh\"",
+                "applications on this host cannot resolve mesh names: they query systemd-resolved (`resolve` in {NAME_SERVICES}), \
+                 not the name servers in {}. See docs/guides/install-hosts.md",
                 self.resolv_conf.display()
             ));
         }
@@ -281,12 +292,12 @@ impl Args {
         for (at, (flag, port)) in own.iter().enumerate() {
             if let Some((other, _)) = own[..at].iter().find(|(_, taken)| taken == port) {
                 mistakes.push(format!(
-                    "{other} and {flag} are both {port}: each listener needs a port of its own"
+                    "{other} and {flag} are both {port}: each listener needs its own port"
                 ));
             }
             if self.inbound_ports.iter().any(|range| range.contains(*port)) {
                 mistakes.push(format!(
-                    "--inbound-ports holds {port}, which is the proxy's own ({flag}): leave it out"
+                    "--inbound-ports includes {port}, which the proxy uses ({flag}): remove it"
                 ));
             }
         }
@@ -295,10 +306,10 @@ impl Args {
     fn check_mode(&self, mistakes: &mut Vec<String>) {
         match self.mode {
             Mode::Pod if !self.inbound_ports.is_empty() => {
-                mistakes.push("--inbound-ports is for --mode=host: in a pod all ports are redirected, except --skip-inbound-ports".to_owned());
+                mistakes.push("--inbound-ports requires --mode=host: pod mode redirects all ports except --skip-inbound-ports".to_owned());
             }
             Mode::Host if !self.skip_outbound_ports.is_empty() => {
-                mistakes.push("--skip-outbound-ports is for --mode=pod: a host's outbound redirection is of virtual addresses only".to_owned());
+                mistakes.push("--skip-outbound-ports requires --mode=pod: host mode redirects outbound traffic only to virtual IPs".to_owned());
             }
             Mode::Pod | Mode::Host => {}
         }
@@ -308,7 +319,7 @@ impl Args {
                 .iter()
                 .any(|range| range.contains(DNS_PORT))
         {
-            mistakes.push(format!("--skip-outbound-ports holds {DNS_PORT} and --dns redirects it: leave one of them out"));
+            mistakes.push(format!("--skip-outbound-ports includes {DNS_PORT}, which --dns redirects: remove one of the two"));
         }
     }
 
@@ -320,7 +331,7 @@ impl Args {
         }
         let text = std::fs::read_to_string(&self.resolv_conf).map_err(|source| Failure::Io {
             what: format!(
-                "reading the name servers from {}",
+                "cannot read the name servers from {}",
                 self.resolv_conf.display()
             ),
             source,
@@ -328,7 +339,7 @@ impl Args {
         let servers = name_servers(&text);
         if servers.is_empty() {
             mistakes.push(format!(
-                "{} names no name server: add one, or use --dns=all",
+                "{} lists no name server: add one, or use --dns=all",
                 self.resolv_conf.display()
             ));
         }
@@ -396,18 +407,18 @@ mod tests {
         check(
             "--mode host --inbound-ports 4700-4800 --dns-port 4743",
             &[
-                "holds 4740",
-                "holds 4743",
-                "holds 4791",
+                "includes 4740",
+                "includes 4743",
+                "includes 4791",
                 "both 4743",
-                "holds 4743",
+                "includes 4743",
             ],
         );
-        check("--skip-outbound-ports 50-60 --dns all", &["holds 53"]);
+        check("--skip-outbound-ports 50-60 --dns all", &["includes 53"]);
         check("--virtual-range 0.0.0.0/0", &["--mode=pod"]);
         check(
             "--dns servers --resolv-conf /dev/null",
-            &["names no name server"],
+            &["lists no name server"],
         );
     }
 
@@ -441,7 +452,10 @@ mod tests {
     fn bad_ports_and_networks_are_refused_by_name() {
         for (line, expected) in [
             ("--skip-inbound-ports 0", "is not a port"),
-            ("--skip-inbound-ports 90-80", "ends before it begins"),
+            (
+                "--skip-inbound-ports 90-80",
+                "the first port is greater than the last",
+            ),
             ("--skip-sources 10.0.0.0/33", "invalid"),
             ("--mesh-port 0", "0 is not in 1..=65535"),
             ("--check --remove", "cannot be used with"),

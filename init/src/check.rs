@@ -51,20 +51,20 @@ impl fmt::Display for Difference {
         match self {
             Difference::NoChain(chain) => write!(f, "chain {chain} is missing"),
             Difference::ExtraChain(chain) => {
-                write!(f, "chain {chain} is there, and these options want none")
+                write!(f, "unexpected chain {chain}")
             }
             Difference::Jump {
                 chain,
                 expected,
                 found,
             } if found.is_empty() => {
-                write!(f, "no jump leads to {chain}: expected `{expected}`")
+                write!(f, "the jump to {chain} is missing: expected `{expected}`")
             }
             Difference::Jump {
                 expected, found, ..
             } => write!(
                 f,
-                "expected the one jump `{expected}`, found `{}`",
+                "expected exactly one jump `{expected}`, found `{}`",
                 found.join("`, `")
             ),
             Difference::Rule {
@@ -94,27 +94,24 @@ impl fmt::Display for Difference {
             } => {
                 write!(
                     f,
-                    "{chain} rule {position} is too much: `{}`",
+                    "{chain} rule {position} is unexpected: `{}`",
                     found.as_deref().unwrap_or_default()
                 )
             }
             Difference::ExtraRoute(network) => {
-                write!(
-                    f,
-                    "the route of {network} to lo is there, and these options want none"
-                )
+                write!(f, "unexpected route for {network} via lo")
             }
             Difference::Route {
                 network,
                 found: None,
-            } => write!(f, "the route of {network} to lo is missing"),
+            } => write!(f, "the route for {network} via lo is missing"),
             Difference::Route {
                 network,
                 found: Some(route),
             } => {
                 write!(
                     f,
-                    "the route of {network} leads to `{}` with source `{}`, not to lo",
+                    "the route for {network} uses device `{}` with source `{}`, expected lo",
                     route.dev, route.prefsrc
                 )
             }

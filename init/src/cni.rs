@@ -50,7 +50,10 @@ pub fn answer(
 /// This process is in the pod's network from here on, and so is every program that it calls. They are the node's.
 fn serve(pod: &Pod) -> Result<(), Refusal> {
     enter(pod).map_err(|source| Failure::Io {
-        what: format!("entering the network {}", pod.network.display()),
+        what: format!(
+            "cannot enter the network namespace {}",
+            pod.network.display()
+        ),
         source,
     })?;
     if pod.is_there {

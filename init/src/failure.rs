@@ -23,10 +23,10 @@ pub const EXIT_REFUSED: u8 = 6;
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The command line contradicts itself; every contradiction at once.
-    #[error("the command line is wrong:\n  {}", .0.join("\n  "))]
+    #[error("invalid arguments:\n  {}", .0.join("\n  "))]
     Usage(Vec<String>),
     /// CAP_NET_ADMIN is missing.
-    #[error("this process may not change the network (it has no CAP_NET_ADMIN)")]
+    #[error("cannot change the network configuration: this process lacks CAP_NET_ADMIN")]
     NotPermitted,
     /// A program is not in PATH.
     #[error("`{tool}` was not found in PATH")]
@@ -35,7 +35,7 @@ pub enum Failure {
         tool: String,
     },
     /// The kernel lacks something.
-    #[error("the kernel lacks what `{tool}` needs: {said}")]
+    #[error("the kernel lacks a feature that `{tool}` needs: {said}")]
     Kernel {
         /// The program that complained.
         tool: String,
@@ -43,16 +43,18 @@ pub enum Failure {
         said: String,
     },
     /// IPv6 is in use here, but cannot be redirected.
-    #[error("IPv6 is in use here and cannot be redirected")]
+    #[error("IPv6 is in use but cannot be redirected")]
     Ipv6 {
         /// What stands in the way.
         source: Box<Failure>,
     },
     /// The loopback interface is down: nothing can be redirected to it.
-    #[error("the loopback interface `lo` is down, so nothing can be redirected to the proxy")]
+    #[error("cannot redirect traffic to the proxy: the loopback interface `lo` is down")]
     LoopbackDown,
     /// Somebody else's route covers exactly a virtual range.
-    #[error("a route for the virtual range {range} is already there and is not ours: {found}")]
+    #[error(
+        "the virtual IP range {range} already has a route that maille-init did not create: {found}"
+    )]
     ForeignRoute {
         /// The virtual range.
         range: String,
@@ -60,9 +62,7 @@ pub enum Failure {
         found: String,
     },
     /// What should come out at the proxy's port does not.
-    #[error(
-        "the traffic here is not redirected to the sidecar: a connection to {to} fails: {source}"
-    )]
+    #[error("traffic is not redirected to the sidecar: a test connection to {to} failed: {source}")]
     NotRedirected {
         /// A virtual address.
         to: SocketAddr,
@@ -70,7 +70,7 @@ pub enum Failure {
         source: std::io::Error,
     },
     /// A program refused.
-    #[error("`{tool}` refused: {said}")]
+    #[error("`{tool}` failed: {said}")]
     Refused {
         /// The program.
         tool: String,
@@ -78,7 +78,7 @@ pub enum Failure {
         said: String,
     },
     /// One family is done and the other is not.
-    #[error("the rules for {done} are in force, those for {failed} are not")]
+    #[error("the {done} rules were installed, but the {failed} rules were not")]
     HalfDone {
         /// The family whose transaction went through.
         done: Family,
@@ -119,34 +119,34 @@ impl Failure {
         match self {
             Failure::Usage(_) => "see `maille-init --help`".to_owned(),
             Failure::NotPermitted => {
-                "run it as root, or give it the capabilities NET_ADMIN and NET_RAW (in a pod: securityContext.capabilities.add)".to_owned()
+                "run as root, or grant the capabilities NET_ADMIN and NET_RAW (in a pod: securityContext.capabilities.add)".to_owned()
             }
-            Failure::ToolMissing { tool } if tool == "ip" => "install iproute2, or pass --no-routes where a default route exists".to_owned(),
+            Failure::ToolMissing { tool } if tool == "ip" => "install iproute2, or pass --no-routes if a default route exists".to_owned(),
             Failure::ToolMissing { .. } => {
-                "install iptables (Debian: apt-get install iptables), or name the variant that is installed with --iptables=nft|legacy".to_owned()
+                "install iptables (Debian: apt-get install iptables), or select the installed variant with --iptables=nft|legacy".to_owned()
             }
             Failure::Kernel { .. } => {
-                "load the modules (nft: nf_tables nft_chain_nat nft_compat xt_REDIRECT xt_owner xt_multiport xt_tcpudp xt_addrtype xt_comment; legacy: iptable_nat \
-                 ip6table_nat iptable_filter ip6table_filter), or try the other variant with --iptables=legacy|nft (a pod's annotation config.maille.dev/iptables); without IPv6 in the kernel pass --ipv6=off"
+                "load the kernel modules (nft: nf_tables nft_chain_nat nft_compat xt_REDIRECT xt_owner xt_multiport xt_tcpudp xt_addrtype xt_comment; legacy: iptable_nat \
+                 ip6table_nat iptable_filter ip6table_filter), or try the other variant with --iptables=legacy|nft (pod annotation config.maille.dev/iptables); if the kernel has no IPv6, pass --ipv6=off"
                     .to_owned()
             }
             Failure::Ipv6 { source } => {
-                format!("cause: {source}\n{}; or pass --ipv6=off (a pod's annotation config.maille.dev/ipv6), and know that IPv6 traffic then passes by the proxy", source.remedy())
+                format!("cause: {source}\n{}; or pass --ipv6=off (pod annotation config.maille.dev/ipv6), which lets IPv6 traffic bypass the proxy", source.remedy())
             }
             Failure::LoopbackDown => "run `ip link set lo up` first".to_owned(),
             Failure::ForeignRoute { range, .. } => {
-                format!("remove it (`ip route del {range}`), choose another --virtual-range, or pass --no-routes if it leads to `lo`")
+                format!("remove the route (`ip route del {range}`), choose another --virtual-range, or pass --no-routes if the route uses `lo`")
             }
             Failure::NotRedirected { .. } => {
-                "this pod's node had no plugin that redirects when the pod was made: see that the DaemonSet maille-cni is ready there, and delete the pod. \
-                 Only a new one is redirected; to start this one again does not help"
+                "the CNI plugin was not installed on this node when the pod was created: check that the maille-cni DaemonSet is ready on the node, then delete the pod. \
+                 Only new pods are redirected, so restarting the containers does not help"
                     .to_owned()
             }
             Failure::Refused { .. } => {
-                "see what it would do with `maille-init --simulate`; another firewall tool may hold the lock: run it again".to_owned()
+                "run `maille-init --simulate` to see the rules; if another firewall tool held the xtables lock, try again".to_owned()
             }
             Failure::HalfDone { source, .. } => {
-                format!("cause: {source}\n{}; then run it again, or undo it with `maille-init --remove`", source.remedy())
+                format!("cause: {source}\n{}; then run the command again, or undo it with `maille-init --remove`", source.remedy())
             }
             Failure::Io { .. } => "check that the file exists and can be read".to_owned(),
         }

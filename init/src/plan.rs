@@ -50,9 +50,10 @@ impl Family {
 /// How much is redirected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// All TCP, in and out.
+    /// Redirect all inbound and outbound TCP traffic.
     Pod,
-    /// Outbound only the virtual ranges, inbound only registered ports: ssh, apt and Raft stay as they are.
+    /// Redirect only outbound traffic to virtual IPs and inbound traffic to registered ports. SSH,
+    /// apt and Raft traffic is not affected.
     Host,
 }
 
@@ -100,7 +101,7 @@ impl FromStr for PortRange {
     fn from_str(text: &str) -> Result<Self, String> {
         let port = |t: &str| match t.trim().parse::<u16>() {
             Ok(0) | Err(_) => Err(format!(
-                "`{t}` is not a port: write 1 to 65535, or a range such as 8000-8010"
+                "`{t}` is not a port: use 1 to 65535, or a range such as 8000-8010"
             )),
             Ok(port) => Ok(port),
         };
@@ -112,7 +113,9 @@ impl FromStr for PortRange {
                     last: port(last)?,
                 };
                 if range.first > range.last {
-                    return Err(format!("the range `{text}` ends before it begins"));
+                    return Err(format!(
+                        "invalid port range `{text}`: the first port is greater than the last"
+                    ));
                 }
                 Ok(range)
             }

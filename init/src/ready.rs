@@ -23,7 +23,7 @@ pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut tell: impl 
         let reason = match ask(address) {
             Ok(None) => return,
             Ok(Some(reason)) => reason,
-            Err(error) => format!("it does not answer: {error}"),
+            Err(error) => format!("no response: {error}"),
         };
         let waited = started.elapsed();
         if told.elapsed() >= interval {
@@ -117,7 +117,7 @@ mod tests {
             }
         });
         assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("it does not answer"), "{said:?}");
+        assert!(said[0].contains("no response"), "{said:?}");
     }
 
     #[test]

@@ -329,7 +329,7 @@ pub fn ipv6_state() -> Result<Ipv6State, Failure> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Ipv6State::Absent),
         Err(source) => {
             return Err(Failure::Io {
-                what: "reading /proc/net/if_inet6".to_owned(),
+                what: "cannot read /proc/net/if_inet6".to_owned(),
                 source,
             });
         }
@@ -350,7 +350,7 @@ pub fn ipv6_state() -> Result<Ipv6State, Failure> {
 
 fn read(path: &str) -> Result<String, Failure> {
     std::fs::read_to_string(path).map_err(|source| Failure::Io {
-        what: format!("reading {path}"),
+        what: format!("cannot read {path}"),
         source,
     })
 }
@@ -361,7 +361,7 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Result<String,
             tool: program.to_owned(),
         },
         _ => Failure::Io {
-            what: format!("running {program}"),
+            what: format!("cannot run {program}"),
             source,
         },
     };

@@ -56,5 +56,5 @@ fn arrives(to: SocketAddr, port: u16) -> io::Result<()> {
     if said == GREETING {
         return Ok(());
     }
-    Err(io::Error::other("somebody else answers"))
+    Err(io::Error::other("another process answered"))
 }

@@ -49,7 +49,7 @@ fn become_user(args: &As) -> Failure {
         .gid(args.uid)
         .exec();
     Failure::failed(format!(
-        "become user {} and run {}",
+        "cannot switch to user {} and run {}",
         args.uid, args.command[0]
     ))
     .caused_by(error)
@@ -94,8 +94,9 @@ async fn serve(
     let mut accepting = Vec::new();
     for address in &args.listen {
         let listener = tokio::net::TcpListener::bind(address).await;
-        let listener = listener
-            .map_err(|error| Failure::failed(format!("listen on {address}")).caused_by(error))?;
+        let listener = listener.map_err(|error| {
+            Failure::failed(format!("cannot listen on {address}")).caused_by(error)
+        })?;
         accepting.push(Box::pin(accept(listener, &each)));
     }
     crate::printer::data("ready\n")?;

@@ -110,9 +110,8 @@ pub(super) async fn run(args: &Dev, mesh: &mut Mesh, printer: Printer) -> Outcom
         }
     }
     if checks.is_empty() {
-        return Err(
-            Failure::failed("no check has such a name").next("leave out --only to see all names")
-        );
+        return Err(Failure::failed("no check matches --only")
+            .next("run without --only to see the names of all checks"));
     }
     let report = Report {
         passed: checks.iter().all(|check| check.passed),
@@ -129,7 +128,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut Mesh, printer: Printer) -> Outcom
         Ok(())
     } else {
         Err(Failure::failed(format!(
-            "checks that did not pass: {}",
+            "failed checks: {}",
             failed.join(", ")
         )))
     }
@@ -190,57 +189,57 @@ enum Which {
 /// In this order: the outage's idle destination is called first of all and last of all, and strict mode stays on from its check.
 const PARTS: [Part; 11] = [
     Part {
-        title: "controllers and leader",
+        title: "controllers and leader election",
         names: &["controllers"],
         which: Which::Controllers,
     },
     Part {
-        title: "every protocol over both families",
+        title: "every protocol over IPv4 and IPv6",
         names: &traffic::NAMES,
         which: Which::Traffic,
     },
     Part {
-        title: "what the wire carries",
+        title: "encryption on the wire",
         names: &["tls13-on-the-wire"],
         which: Which::Wire,
     },
     Part {
-        title: "the weights of the route",
+        title: "weighted traffic split",
         names: &["split-90-10"],
         which: Which::Split,
     },
     Part {
-        title: "a denied identity",
+        title: "authorization of a denied identity",
         names: &["denied-identity"],
         which: Which::Denied,
     },
     Part {
-        title: "a forged client certificate header",
+        title: "forged x-forwarded-client-cert header",
         names: &["forged-xfcc"],
         which: Which::Xfcc,
     },
     Part {
-        title: "a server that speaks first",
+        title: "server-first protocol",
         names: &["server-first-first-byte"],
         which: Which::FirstByte,
     },
     Part {
-        title: "every kind of client with every kind of server",
+        title: "every client type with every server type",
         names: &[matrix::PREFIX],
         which: Which::Matrix,
     },
     Part {
-        title: "strict mode",
+        title: "strict mTLS",
         names: &["strict-refuses-plaintext"],
         which: Which::Strict,
     },
     Part {
-        title: "death of controllers",
+        title: "controller failover",
         names: &failover::NAMES,
         which: Which::Failover,
     },
     Part {
-        title: "no controller at all",
+        title: "outage of all controllers",
         names: &outage::NAMES,
         which: Which::Outage,
     },

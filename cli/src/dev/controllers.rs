@@ -204,7 +204,7 @@ impl Controllers {
             }
             if Instant::now() > deadline {
                 return Err(Failure::failed(format!(
-                    "the controllers agree on no leader: {leaders:?}"
+                    "the controllers do not agree on a leader: {leaders:?}"
                 )));
             }
             tokio::time::sleep(LOOK).await;
@@ -223,8 +223,8 @@ impl Controllers {
                 {
                     let process = member.process.take();
                     return Err(process.map_or_else(
-                        || Failure::failed("a controller ended"),
-                        |process| process.failure("ended"),
+                        || Failure::failed("a controller exited"),
+                        |process| process.failure("exited"),
                     ));
                 }
             }
@@ -244,7 +244,7 @@ impl Controllers {
     }
 
     fn unready(&self, views: &[Result<api::StatusResponse, Status>]) -> Failure {
-        let what = format!("is not ready; the controllers say {views:?}");
+        let what = format!("is not ready; controller status: {views:?}");
         let silent = self
             .members
             .iter()

@@ -23,7 +23,7 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Starts the process that cleans up after a run that was killed. It waits for the end of its standard input, whose other end this process holds.
 pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
     let own = std::env::current_exe()
-        .map_err(|error| Failure::failed("find the path of this binary").caused_by(error))?;
+        .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
     tokio::process::Command::new(own)
         .args(["dev-janitor", "--run"])
         .arg(run.path())
@@ -33,7 +33,7 @@ pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
         // A group of its own: Ctrl-C at the terminal is not meant for it.
         .process_group(0)
         .spawn()
-        .map_err(|error| Failure::failed("start the janitor").caused_by(error))
+        .map_err(|error| Failure::failed("cannot start the cleanup process").caused_by(error))
 }
 
 /// `maille dev-janitor`.
@@ -54,7 +54,7 @@ pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
 pub(crate) async fn clean_abandoned(root: &Path) -> Outcome {
     let mut result = Ok(());
     for run in RunDirectory::abandoned(root) {
-        crate::printer::say(&format!("removing what is left of run {}", run.id()));
+        crate::printer::say(&format!("cleaning up abandoned run {}", run.id()));
         result = result.and(clean(&run, false).await);
     }
     if rustix::process::geteuid().is_root() {
@@ -72,7 +72,7 @@ pub(crate) async fn clean(run: &RunDirectory, keep: bool) -> Outcome {
     let ended = end_all(run, &namespaces).await;
     let removed = namespaces.remove().await;
     let files = run.remove(keep).map_err(|error| {
-        Failure::failed(format!("remove {}", run.path().display())).caused_by(error)
+        Failure::failed(format!("cannot remove {}", run.path().display())).caused_by(error)
     });
     ended.and(removed).and(files)
 }
@@ -87,7 +87,7 @@ async fn end_all(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
         }
         if Instant::now() > deadline {
             return Err(Failure::failed(format!(
-                "processes {pids:?} of run {} do not end",
+                "processes {pids:?} of run {} did not exit",
                 run.id()
             )));
         }

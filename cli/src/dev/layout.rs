@@ -69,14 +69,16 @@ impl Layout {
             .iter()
             .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
             .collect::<Result<Vec<_>, _>>();
-        let held =
-            held.map_err(|error| Failure::failed("find free ports on loopback").caused_by(error))?;
+        let held = held.map_err(|error| {
+            Failure::failed("cannot find free ports on loopback").caused_by(error)
+        })?;
         let ports = held
             .iter()
             .map(|listener| listener.local_addr().map(|address| address.port()))
             .collect::<Result<Vec<_>, _>>();
-        let ports = ports
-            .map_err(|error| Failure::failed("find free ports on loopback").caused_by(error))?;
+        let ports = ports.map_err(|error| {
+            Failure::failed("cannot find free ports on loopback").caused_by(error)
+        })?;
         Ok(Layout::Loopback(wanted.into_iter().zip(ports).collect()))
     }
 

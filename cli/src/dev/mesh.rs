@@ -132,7 +132,7 @@ impl Mesh {
         if ground.layout.namespaces() {
             let namespaces = Namespaces::of(ground.run.id());
             say(&format!(
-                "making {} network namespaces",
+                "creating {} network namespaces",
                 workloads.len() + 1
             ));
             namespaces
@@ -142,7 +142,7 @@ impl Mesh {
                 namespaces.make_host(workload.name, workload.host).await?;
             }
         }
-        say("founding a cluster of three controllers");
+        say("starting a cluster of three controllers");
         let controllers = Controllers::found(&ground.run, &ground.layout, &ground.launcher).await?;
         let mut mesh = Mesh {
             sets,
@@ -165,7 +165,7 @@ impl Mesh {
         );
         mesh.apply(&objects).await?;
         say(&format!(
-            "starting {} workloads, each with its sidecar",
+            "starting {} workloads, each with a sidecar",
             workloads.len()
         ));
         for workload in &workloads {
@@ -262,10 +262,11 @@ impl Mesh {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                return Err(
-                    Failure::failed(format!("the demo's pages fail: {:?}", tally.errors))
-                        .next("`--keep` keeps the logs"),
-                );
+                return Err(Failure::failed(format!(
+                    "requests to the demo application fail: {:?}",
+                    tally.errors
+                ))
+                .next("run again with `--keep` to keep the logs"));
             }
         }
     }
@@ -369,7 +370,11 @@ async fn apply(
         .await;
     Ok(answer
         .map_err(|status| {
-            Failure::from_status("apply the demo's objects", &status, &request.documents)
+            Failure::from_status(
+                "cannot apply the demo's resources",
+                &status,
+                &request.documents,
+            )
         })?
         .index)
 }

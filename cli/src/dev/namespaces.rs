@@ -109,7 +109,7 @@ impl Namespaces {
         let written = std::fs::create_dir_all(&folder)
             .and_then(|()| std::fs::write(folder.join("resolv.conf"), text));
         written.map_err(|error| {
-            Failure::failed(format!("write {}", folder.display())).caused_by(error)
+            Failure::failed(format!("cannot write {}", folder.display())).caused_by(error)
         })?;
         ip(&["netns", "add", &name]).await
     }
@@ -130,8 +130,8 @@ impl Namespaces {
         let output = child
             .wait_with_output()
             .await
-            .map_err(|error| Failure::failed("wait for ip").caused_by(error))?;
-        judge(&format!("set up namespace {name}"), &output)
+            .map_err(|error| Failure::failed("cannot wait for `ip`").caused_by(error))?;
+        judge(&format!("cannot set up network namespace {name}"), &output)
     }
 
     /// The pids of all processes inside.
@@ -164,7 +164,7 @@ impl Namespaces {
             let removed = std::fs::remove_dir_all(&folder)
                 .or_else(|error| if folder.exists() { Err(error) } else { Ok(()) });
             result = result.and(removed.map_err(|error| {
-                Failure::failed(format!("remove {}", folder.display())).caused_by(error)
+                Failure::failed(format!("cannot remove {}", folder.display())).caused_by(error)
             }));
         }
         // If it was made for us alone it is empty now, and goes too.
@@ -247,7 +247,7 @@ async fn ip(arguments: &[&str]) -> Outcome {
         .output()
         .await
         .map_err(|error| missing(&error))?;
-    judge(&format!("ip {}", arguments.join(" ")), &output)
+    judge(&format!("`ip {}` failed", arguments.join(" ")), &output)
 }
 
 fn judge(doing: &str, output: &Output) -> Outcome {
@@ -259,8 +259,8 @@ fn judge(doing: &str, output: &Output) -> Outcome {
 }
 
 fn missing(error: &std::io::Error) -> Failure {
-    Failure::new(Exit::NotFound, format!("start ip: {error}"))
-        .next("install iproute2, or use --no-netns")
+    Failure::new(Exit::NotFound, format!("cannot run `ip`: {error}"))
+        .next("install iproute2, or pass --no-netns")
 }
 
 /// The programs that the namespaces need, and are not installed.

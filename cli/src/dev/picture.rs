@@ -69,7 +69,7 @@ impl Screen {
     fn open() -> Outcome<Screen> {
         ratatui::try_init()
             .map(Screen)
-            .map_err(|error| Failure::failed("open the terminal").caused_by(error))
+            .map_err(|error| Failure::failed("cannot open the terminal").caused_by(error))
     }
 }
 
@@ -90,7 +90,7 @@ fn hint(mesh: &Mesh) {
     say(&format!(
         "in another terminal: export MAILLE_SOCKET={sockets}"
     ));
-    say("then: maille status; maille proxies; maille get all -A; maille routes -n demo");
+    say("then try: maille status; maille proxies; maille get all -A; maille routes -n demo");
 }
 
 async fn turn(
@@ -128,7 +128,7 @@ async fn turn(
 
 /// In raw mode Ctrl-C is a key like any other.
 fn ended_by_key() -> Outcome<bool> {
-    let failed = |error| Failure::failed("read the terminal").caused_by(error);
+    let failed = |error| Failure::failed("cannot read from the terminal").caused_by(error);
     while event::poll(Duration::ZERO).map_err(failed)? {
         if let Event::Key(key) = event::read().map_err(failed)? {
             let interrupt =
@@ -159,11 +159,11 @@ async fn look(mesh: &Mesh) -> Vec<Standing> {
                         role.to_string(),
                         format!("term {}", view.term),
                         format!("mesh index {index}"),
-                        format!("{} streams", view.streams),
+                        format!("streams: {}", view.streams),
                     ]
                 }
                 Err(status) => [
-                    "silent".to_string(),
+                    "unreachable".to_string(),
                     status.message().to_string(),
                     String::new(),
                     String::new(),
@@ -254,18 +254,18 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], standings: &[Standing]) {
     .split(frame.area());
     let widths = [18, 8, 10, 10, 10, 26, 30].map(Constraint::Length);
     let header = Row::new([
-        "who calls whom",
+        "client → server",
         "rate",
         "success",
         "p50",
         "p99",
-        "answered by",
-        "seen as",
+        "endpoints",
+        "client identity",
     ])
     .style(heading);
     let calls = Table::new(edges.iter().map(|edge| Row::new(cells(edge))), widths).header(header);
     frame.render_widget(
-        calls.block(Block::bordered().title(" Maille: calls, as the applications count them ")),
+        calls.block(Block::bordered().title(" Maille: requests, as measured by the applications ")),
         areas[0],
     );
     let rows = standings.iter().map(|standing| {
@@ -281,14 +281,14 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], standings: &[Standing]) {
         )
         .style(style)
     });
-    let controllers = Table::new(rows, [6, 10, 12, 20, 12].map(Constraint::Length));
+    let controllers = Table::new(rows, [6, 12, 12, 20, 14].map(Constraint::Length));
     frame.render_widget(
         controllers.block(Block::bordered().title(" controllers ")),
         areas[1],
     );
     frame.render_widget(
         Paragraph::new(TextLine::from(
-            "q or Ctrl-C ends the demo and removes everything it made",
+            "Press q or Ctrl-C to stop the demo and remove everything it created",
         )),
         areas[2],
     );
@@ -304,7 +304,7 @@ fn summary(edges: &[Edge], standings: &[Standing]) -> String {
         .iter()
         .find(|standing| standing.text[0] == "leader")
         .map_or("no leader".to_string(), |leader| {
-            format!("{} leads", leader.name)
+            format!("leader {}", leader.name)
         });
     let index = standings
         .iter()

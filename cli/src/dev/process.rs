@@ -56,8 +56,9 @@ pub(crate) struct Process {
 impl Launcher {
     /// Without namespaces every host is this machine.
     pub(crate) fn new(run: &RunDirectory, namespaces: Option<Namespaces>) -> Outcome<Launcher> {
-        let own = std::env::current_exe()
-            .map_err(|error| Failure::failed("find the path of this binary").caused_by(error))?;
+        let own = std::env::current_exe().map_err(|error| {
+            Failure::failed("cannot find the path of this binary").caused_by(error)
+        })?;
         Ok(Launcher {
             run: run.clone(),
             namespaces,
@@ -71,7 +72,12 @@ impl Launcher {
         let output = log_file(&log)?;
         // An Envoy opens its standard output anew, and so must be allowed to.
         fchown(&output, launch.uid, launch.uid).map_err(|error| {
-            Failure::failed(format!("give {} to {}", log.display(), launch.name)).caused_by(error)
+            Failure::failed(format!(
+                "cannot change the owner of {} to the user of {}",
+                log.display(),
+                launch.name
+            ))
+            .caused_by(error)
         })?;
         command.stdin(Stdio::null()).stdout(output);
         self.spawn(launch, command, log)
@@ -100,7 +106,10 @@ impl Launcher {
         let mut process = self.spawn(launch, command, log)?;
         let (Some(input), Some(output)) = (process.child.stdin.take(), process.child.stdout.take())
         else {
-            return Err(Failure::failed(format!("{} has no pipes", launch.name)));
+            return Err(Failure::failed(format!(
+                "cannot open the stdin and stdout pipes of {}",
+                launch.name
+            )));
         };
         Ok(App::new(process, input, output))
     }
@@ -114,18 +123,18 @@ impl Launcher {
             .output()
             .await;
         let output = output.map_err(|error| {
-            Failure::failed(format!("start {}", launch.program.display())).caused_by(error)
+            Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
         })?;
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
         let complaint = String::from_utf8_lossy(&output.stderr).into_owned();
         std::fs::write(&log, format!("{said}{complaint}")).map_err(|error| {
-            Failure::failed(format!("write {}", log.display())).caused_by(error)
+            Failure::failed(format!("cannot write {}", log.display())).caused_by(error)
         })?;
         if output.status.success() {
             return Ok(said);
         }
         Err(Failure::failed(format!(
-            "{} ended with {}: {}",
+            "{} failed ({}): {}",
             launch.name,
             output.status,
             complaint.trim()
@@ -140,7 +149,8 @@ impl Launcher {
             .join(format!("{}.log", launch.name));
         let folder = log.parent().map_or(Ok(()), std::fs::create_dir_all);
         folder.map_err(|error| {
-            Failure::failed(format!("make the folder of {}", log.display())).caused_by(error)
+            Failure::failed(format!("cannot create the directory for {}", log.display()))
+                .caused_by(error)
         })?;
         let program = if launch.uid.is_some() {
             &self.own
@@ -168,7 +178,7 @@ impl Launcher {
 
     fn spawn(&self, launch: &Launch, mut command: Command, log: PathBuf) -> Outcome<Process> {
         let child = command.spawn().map_err(|error| {
-            Failure::failed(format!("start {}", launch.program.display())).caused_by(error)
+            Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
         })?;
         if let Some(pid) = child.id() {
             self.run.record(pid)?;
@@ -183,7 +193,9 @@ impl Launcher {
 
 fn log_file(path: &Path) -> Outcome<File> {
     let file = File::options().create(true).append(true).open(path);
-    file.map_err(|error| Failure::failed(format!("open {}", path.display())).caused_by(error))
+    file.map_err(|error| {
+        Failure::failed(format!("cannot open {}", path.display())).caused_by(error)
+    })
 }
 
 impl Process {
@@ -205,7 +217,7 @@ impl Process {
         self.child
             .kill()
             .await
-            .map_err(|error| Failure::failed(format!("kill {}", self.name)).caused_by(error))
+            .map_err(|error| Failure::failed(format!("cannot kill {}", self.name)).caused_by(error))
     }
 
     /// Asks it to end (SIGTERM) and waits; kills it when the time is up and says so.
@@ -214,12 +226,12 @@ impl Process {
         match tokio::time::timeout(limit, self.child.wait()).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => {
-                Err(Failure::failed(format!("wait for {}", self.name)).caused_by(error))
+                Err(Failure::failed(format!("cannot wait for {}", self.name)).caused_by(error))
             }
             Err(_) => {
                 self.kill().await?;
                 Err(self.failure(&format!(
-                    "did not end within {} s of SIGTERM and was killed",
+                    "did not exit within {} s of SIGTERM and was killed",
                     limit.as_secs()
                 )))
             }
@@ -235,7 +247,7 @@ impl Process {
     pub(crate) fn failure(&self, what: &str) -> Failure {
         let quoted = quoted(&self.log());
         Failure::failed(format!("{} {what}{quoted}", self.name)).next(format!(
-            "its whole log is {} (kept with --keep)",
+            "the full log is {} (pass --keep to keep it)",
             self.log.display()
         ))
     }
@@ -300,7 +312,7 @@ impl App {
     pub(crate) async fn next_tally(&mut self) -> Outcome<Tally> {
         match tokio::time::timeout(APP_LIMIT, self.output.changed()).await {
             Ok(Ok(())) => Ok(self.tally()),
-            _ => Err(self.process.failure("printed no counts")),
+            _ => Err(self.process.failure("printed no request counts")),
         }
     }
 
@@ -318,17 +330,18 @@ impl App {
     pub(crate) async fn done(mut self, limit: Duration) -> Outcome<Tally> {
         match tokio::time::timeout(limit, self.process.child.wait()).await {
             Ok(Ok(status)) if status.success() => {}
-            Ok(Ok(status)) => return Err(self.process.failure(&format!("ended with {status}"))),
+            Ok(Ok(status)) => return Err(self.process.failure(&format!("failed ({status})"))),
             Ok(Err(error)) => {
                 return Err(
-                    Failure::failed(format!("wait for {}", self.process.name)).caused_by(error)
+                    Failure::failed(format!("cannot wait for {}", self.process.name))
+                        .caused_by(error),
                 );
             }
             Err(_) => {
                 let tally = self.tally();
                 self.process.kill().await?;
                 let message = format!(
-                    "was not done within {} s: {} sent, {:?}",
+                    "did not finish within {} s: {} sent, errors: {:?}",
                     limit.as_secs(),
                     tally.sent,
                     tally.errors

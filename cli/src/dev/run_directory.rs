@@ -79,7 +79,7 @@ impl RunDirectory {
             .and_then(|()| make(&path))
             .and_then(|()| make(&path.join(PROCESSES)));
         made.map_err(|error| {
-            Failure::failed(format!("make {}", path.display()))
+            Failure::failed(format!("cannot create {}", path.display()))
                 .caused_by(error)
                 .next("pass --directory DIR")
         })?;
@@ -144,7 +144,7 @@ impl RunDirectory {
             .and_then(|()| options.open(&path))
             .and_then(|mut file| file.write_all(text.as_bytes()));
         written.map_err(|error| {
-            Failure::failed(format!("write {}", path.display())).caused_by(error)
+            Failure::failed(format!("cannot write {}", path.display())).caused_by(error)
         })?;
         Ok(path)
     }
@@ -186,8 +186,8 @@ impl RunDirectory {
 pub(crate) fn root(wanted: Option<&Path>) -> Outcome<PathBuf> {
     if let Some(wanted) = wanted {
         return usable(wanted).then(|| wanted.to_path_buf()).ok_or_else(|| {
-            let message = format!("{} is too long a path, or closed to other users", wanted.display());
-            Failure::new(Exit::Refused, message).next("sidecars run as a user of their own: choose a directory that others may pass through")
+            let message = format!("cannot use {}: the path is too long, or other users cannot access it", wanted.display());
+            Failure::new(Exit::Refused, message).next("sidecars run as a separate user: choose a short path that other users can traverse")
         });
     }
     let checkout = std::env::current_exe().ok().and_then(|own| {
@@ -202,7 +202,8 @@ pub(crate) fn root(wanted: Option<&Path>) -> Outcome<PathBuf> {
         .filter(|place| usable(place))
         .or_else(|| (usable(&temporary) && take(&temporary)).then_some(temporary))
         .ok_or_else(|| {
-            let message = "no directory is this user's own and open to others";
+            let message =
+                "cannot find a run directory that this user owns and other users can access";
             Failure::failed(message).next("pass --directory DIR")
         })
 }

@@ -180,7 +180,7 @@ impl Ground {
         Ok(answer
             .map_err(|status| {
                 Failure::from_status(
-                    &format!("create a token for {}", workload.name),
+                    &format!("cannot create a join token for {}", workload.name),
                     &status,
                     &[],
                 )
@@ -256,8 +256,9 @@ impl Ground {
         path: &str,
         limit: Duration,
     ) -> Outcome<String> {
-        let own = std::env::current_exe()
-            .map_err(|error| Failure::failed("find the path of this binary").caused_by(error))?;
+        let own = std::env::current_exe().map_err(|error| {
+            Failure::failed("cannot find the path of this binary").caused_by(error)
+        })?;
         let address = address.to_string();
         let limit = limit.as_secs().to_string();
         let arguments = [
@@ -376,13 +377,18 @@ fn reachable(run: &RunDirectory, binary: &Path) -> Outcome<PathBuf> {
     let placed = folder.and_then(|()| {
         std::fs::hard_link(binary, &place).or_else(|_| std::fs::copy(binary, &place).map(drop))
     });
-    placed
-        .map_err(|error| Failure::failed(format!("copy {}", binary.display())).caused_by(error))?;
+    placed.map_err(|error| {
+        Failure::failed(format!("cannot copy {}", binary.display())).caused_by(error)
+    })?;
     Ok(place)
 }
 
 fn give(path: &Path) -> Outcome {
     chown(path, Some(PROXY_UID), Some(PROXY_UID)).map_err(|error| {
-        Failure::failed(format!("give {} to the sidecar", path.display())).caused_by(error)
+        Failure::failed(format!(
+            "cannot change the owner of {} to the sidecar's user",
+            path.display()
+        ))
+        .caused_by(error)
     })
 }

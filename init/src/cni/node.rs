@@ -48,7 +48,7 @@ enum Standing {
 pub fn run(node: &Cni, tell: impl Fn(&str)) -> Result<Outcome, Failure> {
     let (bin, conf) = (node.bin_dir.display(), node.conf_dir.display());
     let failed = |source| Failure::Io {
-        what: format!("keeping {PLUGIN} in {bin} and {conf} as it shall be"),
+        what: format!("cannot manage {PLUGIN} in {bin} and {conf}"),
         source,
     };
     // Before the first look, so that nothing is missed.
@@ -92,7 +92,10 @@ fn watch(node: &Cni) -> io::Result<OwnedFd> {
 fn join(node: &Cni) -> io::Result<Standing> {
     let networks = files(&node.conf_dir, |kind| kind == LIST || ALONE.contains(&kind))?;
     let Some(network) = networks.first() else {
-        let text = format!("waiting for a network in {}", node.conf_dir.display());
+        let text = format!(
+            "waiting for a CNI network configuration in {}",
+            node.conf_dir.display()
+        );
         return Ok(Standing::Waiting(text));
     };
     let (name, text) = (network.display(), text_of(network)?);
@@ -103,14 +106,14 @@ fn join(node: &Cni) -> io::Result<Standing> {
     };
     let lists = list.and_then(|list| Some((conflist::first(&list)?, conflist::with(&list)?)));
     let Some((first, list)) = lists else {
-        let text = format!("waiting for {name} to be a network's configuration");
+        let text = format!("waiting for {name} to contain a valid CNI network configuration");
         return Ok(Standing::Waiting(text));
     };
     let bin = &node.bin_dir;
     // Where a link leads cannot be seen from within a container.
     if bin.join(&first).symlink_metadata().is_err() {
         let text = format!(
-            "{name} begins with the plugin {first}, which is not in {}: name the directory where it is",
+            "the first plugin in {name} is {first}, which is not in {}: set --bin-dir (chart value binDir) to the directory that contains it",
             bin.display()
         );
         return Ok(Standing::Waiting(text));
@@ -121,13 +124,13 @@ fn join(node: &Cni) -> io::Result<Standing> {
         fs::rename(unfinished(&program, &own, permissions)?, &program)?;
     }
     if is_list && list == text {
-        let text = format!("{PLUGIN} redirects the pods of {name}");
+        let text = format!("{PLUGIN} is installed in {name}");
         return Ok(Standing::Settled(text));
     }
     if replace(network, &text, &list)? && !is_list {
         fs::rename(network, network.with_added_extension(ASIDE))?;
     }
-    Ok(Standing::Changed(format!("{PLUGIN} is put into {name}")))
+    Ok(Standing::Changed(format!("added {PLUGIN} to {name}")))
 }
 
 /// The program stays: CRI-O calls it at the end of every pod that was made with it, and ends none without.
@@ -150,11 +153,14 @@ fn leave(node: &Cni) -> io::Result<Standing> {
         let text = text_of(&network)?;
         if let Some(list) = conflist::without(&text).filter(|list| *list != text) {
             replace(&network, &text, &list)?;
-            let text = format!("{PLUGIN} is taken out of {}", network.display());
+            let text = format!("removed {PLUGIN} from {}", network.display());
             return Ok(Standing::Changed(text));
         }
     }
-    let text = format!("no network in {} has {PLUGIN}", node.conf_dir.display());
+    let text = format!(
+        "no network configuration in {} contains {PLUGIN}",
+        node.conf_dir.display()
+    );
     Ok(Standing::Settled(text))
 }
 

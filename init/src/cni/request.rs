@@ -71,7 +71,10 @@ impl Request {
             return Ok(Request::default());
         }
         let network: Value = serde_json::from_str(network).map_err(|error| {
-            Refusal::new(UNREADABLE, format!("the configuration is no JSON: {error}"))
+            Refusal::new(
+                UNREADABLE,
+                format!("the network configuration is not valid JSON: {error}"),
+            )
         })?;
         let pod = || Pod::of(&network, command, &variable);
         match command {
@@ -83,7 +86,8 @@ impl Request {
             }),
             "ADD" => match &network["prevResult"] {
                 Value::Null => {
-                    let text = "prevResult is missing: this plugin follows others in a list";
+                    let text =
+                        "prevResult is missing: this plugin must be chained after another plugin";
                     Err(Refusal::new(CONFIGURATION, text))
                 }
                 result => Ok(Request {
@@ -96,7 +100,7 @@ impl Request {
                 answer: None,
             }),
             other => {
-                let text = format!("{} is `{other}`, which is not known", super::COMMAND);
+                let text = format!("unknown {} `{other}`", super::COMMAND);
                 Err(Refusal::new(VARIABLE, text))
             }
         }
@@ -113,7 +117,8 @@ impl Pod {
         let Some(said) = network["runtimeConfig"][ANNOTATIONS][REDIRECTION].as_str() else {
             return Ok(None);
         };
-        let wrong = |text: &str| Refusal::new(OWN, format!("the annotation {REDIRECTION}: {text}"));
+        let wrong =
+            |text: &str| Refusal::new(OWN, format!("invalid annotation {REDIRECTION}: {text}"));
         if said.len() > LONGEST {
             return Err(wrong(&format!("more than {LONGEST} bytes")));
         }
@@ -159,12 +164,15 @@ impl Refusal {
 
     /// The configuration does not come.
     pub(super) fn unread(error: io::Error) -> Refusal {
-        Refusal::new(UNREAD, format!("reading the configuration: {error}"))
+        Refusal::new(
+            UNREAD,
+            format!("cannot read the network configuration: {error}"),
+        )
     }
 
     /// Somebody has taken the rules away.
     pub(super) fn undone() -> Refusal {
-        Refusal::new(OWN, "the pod's traffic is not redirected any more")
+        Refusal::new(OWN, "the pod's traffic is no longer redirected")
     }
 
     /// As the runtime wants to read it, in the version of its configuration.
@@ -274,8 +282,8 @@ mod tests {
         for (command, network, code, expected) in [
             ("ADD", alone, 7, "prevResult is missing"),
             ("CHECK", alone, 4, "CNI_NETNS is not set"),
-            ("ADD", "{", 6, "is no JSON"),
-            ("EAT", "{}", 4, "CNI_COMMAND is `EAT`"),
+            ("ADD", "{", 6, "is not valid JSON"),
+            ("EAT", "{}", 4, "unknown CNI_COMMAND `EAT`"),
         ] {
             let refusal = Request::read(command, |_| None, network).unwrap_err();
             let written = refusal.written(network);

@@ -66,5 +66,5 @@ fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights() 
     let (code, said) = call(&world, "CHECK", meshed);
     assert_eq!((code, &said["code"]), (6, &json!(100)));
     let text = said["msg"].as_str().unwrap();
-    assert!(text.contains("not redirected any more"), "{text}");
+    assert!(text.contains("no longer redirected"), "{text}");
 }

@@ -18,7 +18,7 @@ fn set_twice_is_set_once_and_check_agrees() {
         let once = world.saved(ending);
         let (code, _, said) = world.init(&full);
         assert_eq!(
-            (code, said.matches("already as it should be").count()),
+            (code, said.matches("already up to date").count()),
             (0, 2),
             "{variant}: {said}"
         );
@@ -87,7 +87,7 @@ fn remove_leaves_only_what_others_set() {
         }
         let (code, _, said) = world.init("--remove");
         assert_eq!(
-            (code, said.matches("nothing of ours was there").count()),
+            (code, said.matches("nothing to remove").count()),
             (0, 2),
             "{said}"
         );
@@ -110,7 +110,7 @@ fn check_names_what_was_tampered_with_and_a_new_run_repairs_it() {
         ),
         (
             "ip6tables -t nat -A MAILLE_INBOUND -p tcp -j RETURN",
-            "IPv6: MAILLE_INBOUND rule 4 is too much",
+            "IPv6: MAILLE_INBOUND rule 4 is unexpected",
         ),
         (
             "ip6tables -t nat -F MAILLE_OUTBOUND",
@@ -118,28 +118,31 @@ fn check_names_what_was_tampered_with_and_a_new_run_repairs_it() {
         ),
         (
             "iptables -t nat -D OUTPUT 1",
-            "IPv4: no jump leads to MAILLE_OUTBOUND",
+            "IPv4: the jump to MAILLE_OUTBOUND is missing",
         ),
         (
             "iptables -t nat -A OUTPUT -j MAILLE_OUTBOUND",
-            "IPv4: expected the one jump",
+            "IPv4: expected exactly one jump",
         ),
         (
             "ip6tables -t nat -R PREROUTING 1 -p tcp -s fd00::/8 -j MAILLE_INBOUND",
-            "IPv6: expected the one jump",
+            "IPv6: expected exactly one jump",
         ),
-        ("iptables -D INPUT 1", "IPv4: no jump leads to MAILLE_GUARD"),
+        (
+            "iptables -D INPUT 1",
+            "IPv4: the jump to MAILLE_GUARD is missing",
+        ),
         (
             "ip6tables -F MAILLE_GUARD",
             "IPv6: MAILLE_GUARD rule 1 is missing",
         ),
         (
             "ip route del 240.0.0.0/5",
-            "IPv4: the route of 240.0.0.0/5 to lo is missing",
+            "IPv4: the route for 240.0.0.0/5 via lo is missing",
         ),
         (
             "ip -6 route replace fd4d:6169:6c6c:65::/64 dev lo proto 74",
-            "IPv6: the route of fd4d:6169:6c6c:65::/64 leads to `lo` with source ``",
+            "IPv6: the route for fd4d:6169:6c6c:65::/64 uses device `lo` with source ``",
         ),
     ] {
         world.here(tampering);
@@ -164,7 +167,7 @@ fn check_sees_a_namespace_where_nothing_was_set() {
     for expected in [
         "IPv4: chain MAILLE_OUTBOUND is missing",
         "IPv6: chain MAILLE_INBOUND is missing",
-        "IPv6: the route of",
+        "IPv6: the route for",
     ] {
         assert!(differs.contains(expected), "{differs}");
     }
@@ -189,7 +192,7 @@ fn what_stands_in_the_way_is_named_with_its_remedy() {
         );
     };
     let user = format!("setpriv --reuid {PROXY} --regid {PROXY} --clear-groups");
-    check(&user, "", 3, &["CAP_NET_ADMIN", "run it as root"]);
+    check(&user, "", 3, &["CAP_NET_ADMIN", "run as root"]);
     check(&user, "--check", 3, &["CAP_NET_ADMIN"]);
     check(&user, "--simulate", 0, &[]);
     check(
@@ -220,7 +223,7 @@ fn rules_that_only_the_kernel_refuses_leave_no_route_that_says_they_are_there() 
     let wrapper = format!("env PATH={}:{path}", tools.path().display());
     let (code, _, said) = world.init_by(&wrapper, "");
     assert_eq!(code, 6, "{said}");
-    let half = "the rules for IPv4 are in force, those for IPv6 are not";
+    let half = "the IPv4 rules were installed, but the IPv6 rules were not";
     assert!(said.contains(half), "{said}");
     assert_eq!(world.here("ip -6 route show proto 74"), "");
 }
@@ -238,7 +241,7 @@ fn ipv6_is_left_out_where_it_is_off_and_refused_where_it_is_live_without_tools()
     let (code, _, said) = world.init_by(&without, "");
     assert_eq!(code, 4, "{said}");
     assert!(
-        said.contains("IPv6 is in use here and cannot be redirected")
+        said.contains("IPv6 is in use but cannot be redirected")
             && said.contains("--ipv6=off")
             && said.contains("config.maille.dev/ipv6"),
         "{said}"
@@ -252,7 +255,7 @@ fn ipv6_is_left_out_where_it_is_off_and_refused_where_it_is_live_without_tools()
     world.here("sysctl -q -w net.ipv6.conf.all.disable_ipv6=1");
     let (code, _, said) = world.init_by(&without, "");
     assert_eq!(code, 0, "{said}");
-    assert!(said.contains("IPv6 is off here"), "{said}");
+    assert!(said.contains("IPv6 is disabled"), "{said}");
     let (code, _, said) = world.init_by(&without, "--ipv6 on");
     assert_eq!(code, 4, "{said}");
 }

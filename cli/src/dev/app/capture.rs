@@ -31,23 +31,24 @@ static STOP: AtomicBool = AtomicBool::new(false);
 
 pub(super) async fn run(args: &Capture) -> Outcome {
     let socket = open().map_err(|error| {
-        Failure::new(Exit::Denied, "open a packet socket")
+        Failure::new(Exit::Denied, "cannot open a packet socket")
             .caused_by(error)
-            .next("capturing needs root (CAP_NET_RAW)")
+            .next("packet capture requires root (CAP_NET_RAW)")
     })?;
     let file = args.file.clone();
     let copying = std::thread::Builder::new()
         .name("capture".into())
         .spawn(move || copy(socket, &file));
-    let copying = copying.map_err(|error| Failure::failed("start the capture").caused_by(error))?;
+    let copying = copying
+        .map_err(|error| Failure::failed("cannot start the packet capture").caused_by(error))?;
     data("ready\n")?;
     released().await;
     STOP.store(true, Ordering::Relaxed);
     match copying.join() {
         Ok(written) => written.map_err(|error| {
-            Failure::failed(format!("write {}", args.file.display())).caused_by(error)
+            Failure::failed(format!("cannot write {}", args.file.display())).caused_by(error)
         }),
-        Err(_) => Err(Failure::failed("the capture's thread panicked")),
+        Err(_) => Err(Failure::failed("the packet capture thread panicked")),
     }
 }
 

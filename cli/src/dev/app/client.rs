@@ -65,7 +65,7 @@ fn call_of(args: &Client) -> Outcome<Call> {
 
 fn header(line: &str) -> Outcome<(HeaderName, HeaderValue)> {
     let wrong = || {
-        Failure::new(Exit::Usage, format!("{line:?} is no header"))
+        Failure::new(Exit::Usage, format!("{line:?} is not a valid header"))
             .next("write it as `name: value`")
     };
     let (name, value) = line.split_once(':').ok_or_else(wrong)?;
@@ -99,7 +99,7 @@ impl Load {
                 Ok(answer) => answer,
                 Err(_) => {
                     connection = None;
-                    Answer::Failed(format!("no answer within {} s", CALL_LIMIT.as_secs()))
+                    Answer::Failed(format!("no response within {} s", CALL_LIMIT.as_secs()))
                 }
             };
             let lost = connection.is_none();
@@ -158,7 +158,7 @@ impl Load {
     fn print(&self) -> Outcome {
         let line = self.counter.borrow_mut().line(&self.call.target);
         let line = serde_json::to_string(&line)
-            .map_err(|error| Failure::failed("print the counts").caused_by(error))?;
+            .map_err(|error| Failure::failed("cannot print the request counts").caused_by(error))?;
         data(&(line + "\n"))
     }
 }

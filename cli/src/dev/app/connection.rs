@@ -49,7 +49,7 @@ pub(super) enum Connection {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Trouble {
     /// The connection had been closed before the request went out: any client opens another and sends again.
-    #[error("the connection was closed before the request")]
+    #[error("the connection closed before the request was sent")]
     Unsent,
     #[error("{0}")]
     Failed(String),
@@ -83,7 +83,10 @@ impl Call {
         match self.protocol {
             Protocol::Http1 => http1(stream).await,
             Protocol::Tls => {
-                let trust = self.trust.clone().ok_or_else(|| failed("no trust"))?;
+                let trust = self
+                    .trust
+                    .clone()
+                    .ok_or_else(|| failed("no trusted certificate is configured for TLS"))?;
                 http1(secure::connect(trust, stream).await.map_err(failed)?).await
             }
             Protocol::Http2 => {
@@ -104,7 +107,7 @@ impl Call {
     async fn resolve(&self) -> Result<SocketAddr, Trouble> {
         let addresses = tokio::net::lookup_host(&self.target)
             .await
-            .map_err(|error| failed(format!("resolve {}: {error}", self.target)))?;
+            .map_err(|error| failed(format!("cannot resolve {}: {error}", self.target)))?;
         let wanted = |address: &SocketAddr| match self.family {
             Some(Family::V4) => address.is_ipv4(),
             Some(Family::V6) => address.is_ipv6(),
@@ -113,7 +116,7 @@ impl Call {
         let found = addresses.into_iter().find(wanted);
         found.ok_or_else(|| {
             failed(format!(
-                "{} has no address of the family {:?}",
+                "{} has no address in family {:?}",
                 self.target, self.family
             ))
         })
@@ -144,7 +147,10 @@ impl Call {
             .get(header::SEC_WEBSOCKET_ACCEPT)
             .is_some_and(|key| key == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         if response.status() != StatusCode::SWITCHING_PROTOCOLS || !accepted {
-            return Err(failed(format!("no upgrade: {}", response.status())));
+            return Err(failed(format!(
+                "WebSocket upgrade failed: {}",
+                response.status()
+            )));
         }
         let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
         Ok(Connection::Websocket(TokioIo::new(upgraded)))
@@ -193,7 +199,7 @@ impl Call {
                 let text = websocket::read(stream)
                     .await
                     .map_err(failed)?
-                    .ok_or_else(|| failed("the server closed"))?;
+                    .ok_or_else(|| failed("the server closed the connection"))?;
                 Ok(self.judge(serde_json::from_str(&text).map_err(failed)?))
             }
             Connection::Banner(stream) => self.banner(stream).await,
@@ -274,7 +280,7 @@ impl Call {
             failed(if line.is_empty() {
                 "closed before the greeting".into()
             } else {
-                format!("greeted with {line:?}")
+                format!("unexpected greeting {line:?}")
             })
         })?;
         stream
@@ -296,7 +302,7 @@ impl Call {
     fn judge(&self, reply: Reply) -> Answer {
         if reply.echo != self.body {
             return Answer::Failed(format!(
-                "{} bytes came back as {}",
+                "the echoed body differs: sent {} bytes, received {}",
                 self.body.len(),
                 reply.echo.len()
             ));
@@ -332,7 +338,7 @@ async fn whole(mut stream: tonic::Streaming<Reply>) -> Result<Reply, tonic::Stat
     match last {
         Some(reply) if count == greeter::STREAM_LENGTH && trailers.is_some() => Ok(reply),
         _ => Err(tonic::Status::data_loss(format!(
-            "{count} messages, trailers: {}",
+            "incomplete stream (messages: {count}, trailers: {})",
             trailers.is_some()
         ))),
     }

@@ -58,7 +58,7 @@ async fn answer(
         }
         HELLO => grpc.unary(&mut greeter, request).await,
         STREAM => grpc.server_streaming(&mut greeter, request).await,
-        other => Status::new(Code::Unimplemented, format!("no method {other}")).into_http(),
+        other => Status::new(Code::Unimplemented, format!("unknown method {other}")).into_http(),
     })
 }
 

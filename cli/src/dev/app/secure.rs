@@ -18,8 +18,9 @@ const NAME: &str = "application.example";
 /// A certificate that every application of a run serves with, and its key: written into one file, by which clients know it too.
 pub fn certificate() -> Outcome<String> {
     let made = rcgen::generate_simple_self_signed([NAME.to_string()]);
-    let made = made
-        .map_err(|error| Failure::failed("make the applications' certificate").caused_by(error))?;
+    let made = made.map_err(|error| {
+        Failure::failed("cannot generate the demo applications' certificate").caused_by(error)
+    })?;
     Ok(made.cert.pem() + &made.signing_key.serialize_pem())
 }
 
@@ -70,5 +71,5 @@ fn read_key(file: &Path) -> Outcome<PrivateKeyDer<'static>> {
 
 fn unusable(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {
     let file: PathBuf = file.to_path_buf();
-    Failure::failed(format!("use the certificate in {}", file.display())).caused_by(error)
+    Failure::failed(format!("cannot use the certificate in {}", file.display())).caused_by(error)
 }

@@ -63,9 +63,9 @@ async fn print(parts: &[Part]) -> Outcome {
         for part in parts {
             let line = part.counter.borrow_mut().line(&part.call.target);
             data(
-                &(serde_json::to_string(&line)
-                    .map_err(|error| Failure::failed("print the counts").caused_by(error))?
-                    + "\n"),
+                &(serde_json::to_string(&line).map_err(|error| {
+                    Failure::failed("cannot print the request counts").caused_by(error)
+                })? + "\n"),
             )?;
         }
     }
@@ -151,7 +151,7 @@ impl Part {
         let answer = match tokio::time::timeout(PART_LIMIT, self.attempts()).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(trouble)) => Answer::Failed(trouble.to_string()),
-            Err(_) => Answer::Failed(format!("no answer within {} s", PART_LIMIT.as_secs())),
+            Err(_) => Answer::Failed(format!("no response within {} s", PART_LIMIT.as_secs())),
         };
         self.counter
             .borrow_mut()

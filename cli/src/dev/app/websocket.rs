@@ -36,7 +36,7 @@ pub(super) async fn write(
             frame.push(flag | 126);
             frame.extend((length as u16).to_be_bytes());
         }
-        length => return Err(broken(&format!("a frame of {length} bytes"))),
+        length => return Err(broken(&format!("a frame of {length} bytes is too large"))),
     }
     let key = mask.unwrap_or_default();
     frame.extend(mask.into_iter().flatten());
@@ -56,12 +56,12 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Resu
         return Ok(None);
     }
     if head[0] != TEXT {
-        return Err(broken(&format!("opcode {:#x}", head[0])));
+        return Err(broken(&format!("unsupported opcode {:#x}", head[0])));
     }
     stream.read_exact(&mut head[1..]).await?;
     let length = match head[1] & !MASKED {
         126 => usize::from(stream.read_u16().await?),
-        127 => return Err(broken("a frame of more than 64 KiB")),
+        127 => return Err(broken("a frame is larger than 64 KiB")),
         length => usize::from(length),
     };
     let mut key = [0u8; 4];
@@ -75,7 +75,7 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Resu
         .for_each(|(byte, key)| *byte ^= key);
     String::from_utf8(text)
         .map(Some)
-        .map_err(|_| broken("a text frame that is no text"))
+        .map_err(|_| broken("a text frame is not valid UTF-8"))
 }
 
 fn broken(what: &str) -> std::io::Error {

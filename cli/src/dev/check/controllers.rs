@@ -15,8 +15,8 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     let name = mesh.controllers.members[leader].name;
     let cluster = mesh.controllers.cluster();
     let members = cluster.members().await;
-    let members =
-        members.map_err(|status| Failure::from_status("list the members", &status, &[]))?;
+    let members = members
+        .map_err(|status| Failure::from_status("cannot list the cluster members", &status, &[]))?;
     let members = members.members;
     let views = mesh
         .controllers

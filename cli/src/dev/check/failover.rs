@@ -86,7 +86,10 @@ async fn all(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     });
     let name = "switch-without-resending";
     checks.push(match switched {
-        0 if all_there => Check::skipped(name, "nobody has lost a controller: kill more leaders"),
+        0 if all_there => Check::skipped(
+            name,
+            "no proxy lost its controller connection; kill more leaders",
+        ),
         _ => Check::of(name, all_there && resent.is_empty(), detail),
     });
     let (last, by_kind) = steady.stop().await?;
@@ -216,11 +219,11 @@ async fn disturb(mesh: &mut Mesh, disturbance: Disturbance) -> Outcome<Option<us
                 })
                 .await;
             let leads = answer
-                .map_err(|status| Failure::from_status("hand over leadership", &status, &[]))?
+                .map_err(|status| Failure::from_status("cannot transfer leadership", &status, &[]))?
                 .leader;
             if leads == mesh.controllers.members[leader].name {
                 return Err(Failure::failed(format!(
-                    "{leads} still leads after it handed over leadership"
+                    "{leads} is still the leader after transferring leadership"
                 )));
             }
             Ok(None)
@@ -251,7 +254,7 @@ async fn replace_endpoints(mesh: &mut Mesh, steady: &mut Steady) -> Outcome<(Vec
         if !takes_part {
             let waited = ACCEPT_LIMIT.as_secs();
             return Err(Failure::failed(format!(
-                "{} is ready and gets no traffic after {waited} s",
+                "{} is ready but has received no traffic after {waited} s",
                 new.name
             )));
         }
@@ -293,7 +296,7 @@ async fn kill_leader(mesh: &mut Mesh, writers: &Writers) -> Outcome<Duration> {
     mesh.controllers.ready().await?;
     time.ok_or_else(|| {
         Failure::failed(format!(
-            "no write was accepted within {} s of the leader's death",
+            "no write was accepted within {} s after the leader was killed",
             ACCEPT_LIMIT.as_secs()
         ))
     })

@@ -34,7 +34,7 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     let detail = json!({
         "meshP50Micros": meshed.latency.p50, "meshP99Micros": meshed.latency.p99, "meshMaxMicros": meshed.latency.max,
         "directP50Micros": direct.latency.p50, "directP99Micros": direct.latency.p99, "directMaxMicros": direct.latency.max,
-        "measured": "connect, greeting, and one line given back",
+        "measured": "connect, greeting, and one echoed line",
     });
     Ok(vec![Check::calls(
         "server-first-first-byte",

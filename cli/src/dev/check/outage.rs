@@ -95,7 +95,7 @@ async fn outage(args: &Dev, mesh: &mut Mesh) -> Outcome<Check> {
         "throughTheSidecarAfter": counts(&restarted),
         "agentsReadyAfterMillis": agents,
         "sidecarReadyAfterMillis": ready_after.as_millis() as u64,
-        "apart": {"sent": apart.sent, "failed": apart.failed, "why": "through the killed sidecar until it was ready again"},
+        "apart": {"sent": apart.sent, "failed": apart.failed, "why": "requests through the killed sidecar until it was ready again"},
     });
     Ok(Check::calls(
         "all-controllers-dead",
@@ -206,5 +206,5 @@ async fn issued(mesh: &Mesh) -> Outcome<Issued> {
     });
     answer
         .await
-        .map_err(|status| Failure::from_status("read the issuance log", &status, &[]))
+        .map_err(|status| Failure::from_status("cannot read the issuance log", &status, &[]))
 }

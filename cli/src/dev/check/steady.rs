@@ -55,7 +55,10 @@ impl Steady {
     pub(super) async fn next_tally(&mut self, kind: Kind) -> Outcome<Tally> {
         match self.0.iter_mut().find(|(own, _)| *own == kind) {
             Some((_, app)) => app.next_tally().await,
-            None => Err(Failure::failed(format!("nobody calls by {}", kind.name()))),
+            None => Err(Failure::failed(format!(
+                "no client of type {} is running",
+                kind.name()
+            ))),
         }
     }
 

@@ -36,7 +36,9 @@ pub(super) async fn settled(mesh: &Mesh) -> Outcome {
     if clean {
         Ok(())
     } else {
-        Err(Failure::failed(format!("sidecars stay behind: {seen:?}")))
+        Err(Failure::failed(format!(
+            "sidecars have not converged: {seen:?}"
+        )))
     }
 }
 
@@ -82,5 +84,5 @@ async fn proxies(mesh: &Mesh) -> Outcome<Vec<api::Proxy>> {
                 .proxies)
         })
         .await;
-    answer.map_err(|status| Failure::from_status("list the proxies", &status, &[]))
+    answer.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))
 }

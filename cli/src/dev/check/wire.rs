@@ -29,7 +29,7 @@ const RESTART_LIMIT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
     if !geteuid().is_root() {
-        return Ok(vec![Check::skipped(NAME, "capturing packets needs root")]);
+        return Ok(vec![Check::skipped(NAME, "packet capture requires root")]);
     }
     let marker = marker();
     let recording = Recording::start(mesh, "wire").await?;
@@ -59,9 +59,9 @@ pub(super) async fn run(mesh: &mut Mesh) -> Outcome<Vec<Check>> {
         "serverHellos": found.hellos,
         "selectingTls13": found.tls13,
         "flowsWithMarker": found.markers,
-        "marker": "in every request's and answer's body",
+        "marker": "in every request and response body",
         "controlFlowsWithMarker": control,
-        "control": "the same bytes to a port that the mesh does not know",
+        "control": "the same bytes sent to a port outside the mesh",
         "errors": errors,
     });
     Ok(vec![Check {
@@ -100,7 +100,7 @@ impl Recording {
         self.capture.stop().await?;
         let pcap = std::fs::read(&self.file);
         let pcap = pcap.map_err(|error| {
-            Failure::failed(format!("read {}", self.file.display())).caused_by(error)
+            Failure::failed(format!("cannot read {}", self.file.display())).caused_by(error)
         })?;
         Ok(packets::flows(&pcap))
     }

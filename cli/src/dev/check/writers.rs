@@ -83,11 +83,11 @@ impl Writers {
         self.record.stopping.set(true);
         for task in self.tasks {
             task.await
-                .map_err(|error| Failure::failed("a writer broke off").caused_by(error))?;
+                .map_err(|error| Failure::failed("a writer task failed").caused_by(error))?;
         }
         if let Some(status) = self.record.broken.borrow_mut().take() {
             return Err(Failure::from_status(
-                "a writer's write was refused",
+                "a test write was rejected",
                 &status,
                 &[],
             ));
@@ -179,8 +179,8 @@ async fn present(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
     let answer = cluster
         .call(async |mut client| Ok(client.get(request.clone()).await?.into_inner()))
         .await;
-    let answer =
-        answer.map_err(|status| Failure::from_status("read what was written", &status, &[]))?;
+    let answer = answer
+        .map_err(|status| Failure::from_status("cannot read back the test writes", &status, &[]))?;
     Ok(answer
         .objects
         .into_iter()

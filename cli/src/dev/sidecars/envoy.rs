@@ -44,11 +44,11 @@ pub(crate) fn program(given: Option<&Path>) -> Outcome<PathBuf> {
         Some(Ok(program)) => Ok(program),
         _ => {
             let message = match given {
-                Some(given) => format!("there is no Envoy at {}", given.display()),
-                None => "there is no Envoy in target/peers or on the search path".into(),
+                Some(given) => format!("Envoy was not found at {}", given.display()),
+                None => "Envoy was not found in target/peers or in PATH".into(),
             };
             Err(Failure::new(Exit::NotFound, message)
-                .next("`tests/peers/fetch envoy` in a checkout fetches it"))
+                .next("run `tests/peers/fetch envoy` in a source checkout to download it"))
         }
     }
 }
@@ -69,10 +69,12 @@ fn on_search_path() -> Vec<PathBuf> {
 impl Ground {
     /// The Envoy that stands beside a workload's agent.
     pub(super) async fn beside(&self, workload: &Workload, config: &Path) -> Outcome<Envoy> {
-        let program = self
-            .envoy
-            .clone()
-            .ok_or_else(|| Failure::failed(format!("{} has no Envoy to run", workload.name)))?;
+        let program = self.envoy.clone().ok_or_else(|| {
+            Failure::failed(format!(
+                "cannot start {}: no Envoy binary is configured",
+                workload.name
+            ))
+        })?;
         let settings = Settings::load(config, settings::Kind::Envoy).await?;
         let admin = self.layout.envoy_admin(workload).port();
         let bootstrap = bootstrap(&settings, workload.account, admin).to_string();
@@ -190,7 +192,10 @@ mod tests {
     fn a_missing_envoy_is_told_with_the_way_to_it() {
         let missing = program(Some(Path::new("/no/envoy"))).unwrap_err();
         let text = missing.to_string();
-        assert!(text.starts_with("there is no Envoy at /no/envoy"), "{text}");
+        assert!(
+            text.starts_with("Envoy was not found at /no/envoy"),
+            "{text}"
+        );
         assert!(text.contains("tests/peers/fetch envoy"), "{text}");
         assert_eq!(missing.exit(), Exit::NotFound);
         let own = std::env::current_exe().unwrap();

@@ -41,13 +41,17 @@ pub(crate) fn python(given: Option<&Path>) -> Outcome<PathBuf> {
     let fetched = || Some(envoy::fetched()?.with_file_name("grpc-venv/bin/python"));
     let place = given.map(Path::to_owned).or_else(fetched);
     match place {
-        Some(place) if place.is_file() => std::path::absolute(&place)
-            .map_err(|error| Failure::failed(format!("find {}", place.display())).caused_by(error)),
+        Some(place) if place.is_file() => std::path::absolute(&place).map_err(|error| {
+            Failure::failed(format!("cannot resolve the path {}", place.display())).caused_by(error)
+        }),
         place => {
             let place = place.map(|place| format!(" at {}", place.display()));
-            let message = format!("there is no Python with gRPC{}", place.unwrap_or_default());
+            let message = format!(
+                "Python with gRPC was not found{}",
+                place.unwrap_or_default()
+            );
             Err(Failure::new(Exit::NotFound, message).next(
-                "`tests/peers/fetch grpc` in a checkout fetches it; --grpc=PATH names another",
+                "run `tests/peers/fetch grpc` in a source checkout to download it, or pass --grpc=PATH",
             ))
         }
     }
@@ -62,8 +66,8 @@ impl Ground {
     pub(super) async fn tell(&self, workload: &Workload, config: &Path) -> Outcome {
         let settings = Settings::load(config, settings::Kind::Grpc).await?;
         let files = settings.agent.files.clone();
-        let files =
-            files.ok_or_else(|| Failure::failed("find agent.files in the configuration"))?;
+        let files = files
+            .ok_or_else(|| Failure::failed("agent.files is missing from the configuration"))?;
         let text = format!("{:#}\n", bootstrap(&settings, &files, workload.account));
         self.run
             .write(&self.grpc_bootstrap(workload), &text)
@@ -108,8 +112,12 @@ impl Ground {
 
     fn program(&self, workload: &Workload, name: &str, role: Vec<OsString>) -> Outcome<App> {
         let program = self.program.as_ref();
-        let program = program
-            .ok_or_else(|| Failure::failed(format!("{} has no Python to run", workload.name)))?;
+        let program = program.ok_or_else(|| {
+            Failure::failed(format!(
+                "cannot start {}: no Python interpreter is configured",
+                workload.name
+            ))
+        })?;
         let bootstrap = self.run.path().join(self.grpc_bootstrap(workload));
         let mut arguments = vec![
             program.source.clone().into(),
