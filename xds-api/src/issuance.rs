@@ -9,7 +9,7 @@ use crate::maille::v1::IssuanceRecord;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     /// A record is not the one after the record before it.
-    #[error("record {found} follows record {before}; what stood between is missing")]
+    #[error("record {found} follows record {before}: the records between them are missing")]
     Gap {
         /// The last good record.
         before: u64,
@@ -17,7 +17,7 @@ pub enum ChainError {
         found: u64,
     },
     /// A record was changed.
-    #[error("record {number} ({spiffe_id}) was changed: its hash does not match its content")]
+    #[error("record {number} ({spiffe_id}) was modified: its hash does not match its content")]
     Changed {
         /// Which.
         number: u64,
@@ -26,7 +26,7 @@ pub enum ChainError {
     },
     /// A record names another predecessor.
     #[error(
-        "record {number} does not continue record {before}: the log was written anew from there"
+        "record {number} does not chain to record {before}: the log was rewritten from that point"
     )]
     Forked {
         /// Which.
@@ -36,7 +36,7 @@ pub enum ChainError {
     },
     /// The records end before the log does, or the log's head is another.
     #[error(
-        "the log says that it ends with record {issued}, but the chain read so far ends with record {last} and another hash"
+        "the log reports record {issued} as its last, but the verified chain ends at record {last} with a different hash"
     )]
     Head {
         /// What the log says.

@@ -32,10 +32,12 @@ pub struct JoinToken {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
     /// It begins with something else.
-    #[error("a join token begins with `{PREFIX}`; make one with `maille token create`")]
+    #[error(
+        "not a join token: it must start with `{PREFIX}`; create one with `maille token create`"
+    )]
     Prefix,
     /// It is cut or changed.
-    #[error("the join token is cut or changed ({0}); copy all of it again")]
+    #[error("the join token is truncated or corrupted ({0}); copy the whole token again")]
     Damaged(&'static str),
 }
 
@@ -79,20 +81,20 @@ impl FromStr for JoinToken {
         let bytes = URL_SAFE_NO_PAD.decode(body);
         let bytes = bytes.map_err(|_| JoinTokenError::Damaged("it is not base64url"))?;
         let wire = Wire::decode(bytes.as_slice());
-        let wire = wire.map_err(|_| JoinTokenError::Damaged("its fields cannot be read"))?;
+        let wire = wire.map_err(|_| JoinTokenError::Damaged("its fields cannot be decoded"))?;
         let hashes = wire
             .roots_sha256
             .iter()
             .map(|hash| hash.as_slice().try_into());
         let roots_sha256: Result<Vec<[u8; 32]>, _> = hashes.collect();
-        let roots_sha256 =
-            roots_sha256.map_err(|_| JoinTokenError::Damaged("a root's hash is not 32 bytes"))?;
+        let roots_sha256 = roots_sha256
+            .map_err(|_| JoinTokenError::Damaged("a root certificate hash is not 32 bytes long"))?;
         if wire.id.is_empty() || wire.secret.is_empty() || roots_sha256.is_empty() {
             return Err(JoinTokenError::Damaged("a field is missing"));
         }
         // Whoever sends one chooses it, and it stands in logs as it is.
         if wire.id.len() > LONGEST_ID || !wire.id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(JoinTokenError::Damaged("its id is none"));
+            return Err(JoinTokenError::Damaged("its ID is invalid"));
         }
         Ok(Self {
             id: wire.id,

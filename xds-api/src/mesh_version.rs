@@ -16,7 +16,7 @@ pub struct MeshVersion {
 
 /// A text that is no mesh version.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is not a mesh version: `<incarnation>.<mesh index>` was expected")]
+#[error("{0:?} is not a mesh version: expected `<incarnation>.<mesh index>`")]
 pub struct MeshVersionError(String);
 
 impl fmt::Display for MeshVersion {

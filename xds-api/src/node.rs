@@ -32,18 +32,18 @@ const FEATURE_LEVEL: &str = "feature_level";
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NodeError {
     /// The id has not the form `<namespace>/<workload>`.
-    #[error("node id {0:?}: `<namespace>/<workload>` was expected")]
+    #[error("invalid node id {0:?}: expected `<namespace>/<workload>`")]
     Id(String),
     /// A part is longer than anything that could be meant.
     #[error("the node's {0} is longer than {MAX_PART} bytes")]
     TooLong(&'static str),
     /// Only one of `incarnation` and `index` is there, or one is no number.
     #[error(
-        "the node's metadata: `{INCARNATION}` and `{INDEX}` must both be decimal numbers, as strings, or both be absent"
+        "invalid node metadata: `{INCARNATION}` and `{INDEX}` must both be decimal strings, or both be absent"
     )]
     View,
     /// It is no number.
-    #[error("the node's metadata: `{FEATURE_LEVEL}` must be a decimal number, as a string")]
+    #[error("invalid node metadata: `{FEATURE_LEVEL}` must be a decimal string")]
     Level,
 }
 

@@ -17,7 +17,7 @@ pub struct Version([u8; 16]);
 
 /// A text that is no version of ours.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{0:?} is not a resource version: 32 hexadecimal digits were expected")]
+#[error("{0:?} is not a resource version: expected 32 hexadecimal digits")]
 pub struct VersionError(String);
 
 impl Version {

@@ -24,34 +24,34 @@ const SCHEME: &str = "spiffe://";
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SpiffeError {
     /// It is longer than the standard allows.
-    #[error("a SPIFFE id has at most {MAX_ID} bytes, this one has {0}")]
+    #[error("the SPIFFE ID has {0} bytes; the limit is {MAX_ID}")]
     TooLong(usize),
     /// It does not start with `spiffe://`.
-    #[error("{0:?} is not a SPIFFE id: it must start with `spiffe://`")]
+    #[error("{0:?} is not a SPIFFE ID: it must start with `spiffe://`")]
     Scheme(String),
     /// The trust domain is empty, too long or has characters that are not allowed.
     #[error(
-        "{0:?} is not a trust domain: use 1 to {MAX_TRUST_DOMAIN} of a-z, 0-9, '.', '-' and '_'"
+        "{0:?} is not a trust domain: use 1 to {MAX_TRUST_DOMAIN} characters from a-z, 0-9, '.', '-' and '_'"
     )]
     TrustDomain(String),
     /// The path has neither of the two forms.
     #[error(
-        "{0:?} names nobody: use spiffe://<trust domain>/ns/<namespace>/sa/<service account> or spiffe://<trust domain>/admin/<name>"
+        "{0:?} is not a workload or administrator identity: use spiffe://<trust domain>/ns/<namespace>/sa/<service account> or spiffe://<trust domain>/admin/<name>"
     )]
     Path(String),
     /// The namespace is no DNS label.
     #[error(
-        "{0:?} is not a namespace: use 1 to {MAX_LABEL} of a-z, 0-9 and '-', beginning and ending with a letter or digit"
+        "{0:?} is not a namespace: use 1 to {MAX_LABEL} characters from a-z, 0-9 and '-', beginning and ending with a letter or digit"
     )]
     Namespace(String),
     /// The service account is no DNS subdomain.
     #[error(
-        "{0:?} is not a service account: use 1 to {MAX_SUBDOMAIN} of a-z, 0-9, '-' and '.', each part beginning and ending with a letter or digit"
+        "{0:?} is not a service account: use 1 to {MAX_SUBDOMAIN} characters from a-z, 0-9, '-' and '.', each part beginning and ending with a letter or digit"
     )]
     ServiceAccount(String),
     /// The administrator's name is no SPIFFE path segment.
     #[error(
-        "{0:?} is not an administrator's name: use 1 to {MAX_LABEL} of A-Z, a-z, 0-9, '.', '-' and '_', other than \".\" and \"..\""
+        "{0:?} is not an administrator's name: use 1 to {MAX_LABEL} characters from A-Z, a-z, 0-9, '.', '-' and '_', other than \".\" and \"..\""
     )]
     AdminName(String),
 }

@@ -67,13 +67,14 @@ impl Accounts for Reviewer {
             let status = answer.status.unwrap_or_default();
             if status.authenticated != Some(true) {
                 let why = status.error.filter(|error| !error.is_empty());
-                let why = why.unwrap_or_else(|| "the API server does not know it".to_owned());
+                let why =
+                    why.unwrap_or_else(|| "the API server did not authenticate it".to_owned());
                 return Err(AccountError::Refused(why));
             }
             // An API server without audiences answers without them; it has not looked at whom the token is for.
             let audiences = status.audiences.unwrap_or_default();
             if !audiences.iter().any(|one| one == AUDIENCE) {
-                let why = format!("it is not for the audience `{AUDIENCE}`");
+                let why = format!("it was not issued for the audience `{AUDIENCE}`");
                 return Err(AccountError::Refused(why));
             }
             account(&status.user.unwrap_or_default())
@@ -90,11 +91,13 @@ async fn in_turn<T>(
 ) -> Result<T, AccountError> {
     let turn = tokio::time::timeout(patience, turns.acquire()).await;
     let _turn = turn.map_err(|_| {
-        AccountError::Unavailable(format!("too many ask at once: no turn within {patience:?}"))
+        AccountError::Unavailable(format!(
+            "too many concurrent token reviews: timed out after {patience:?} in the queue"
+        ))
     })?;
     let answer = tokio::time::timeout(LIMIT, question).await;
     answer
-        .map_err(|_| AccountError::Unavailable(format!("no answer within {LIMIT:?}")))?
+        .map_err(|_| AccountError::Unavailable(format!("no response within {LIMIT:?}")))?
         .map_err(|error| AccountError::Unavailable(full_text(&error)))
 }
 
@@ -104,12 +107,14 @@ fn account(user: &UserInfo) -> Result<Account, AccountError> {
         .strip_prefix(USER)
         .and_then(|rest| rest.split_once(':'));
     let Some((namespace, account)) = parts else {
-        let why = format!("`{name}` is no service account");
+        let why = format!("`{name}` is not a service account");
         return Err(AccountError::Refused(why));
     };
     let extra = |key: &str| user.extra.as_ref()?.get(key)?.first();
     let (Some(pod), Some(uid)) = (extra(POD), extra(POD_UID)) else {
-        let why = "it is bound to no pod; mount one by a `serviceAccountToken` volume".to_owned();
+        let why =
+            "it is not bound to a pod; mount a token with a projected `serviceAccountToken` volume"
+                .to_owned();
         return Err(AccountError::Refused(why));
     };
     Ok(Account {

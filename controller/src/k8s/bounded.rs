@@ -64,7 +64,7 @@ impl Service<Request<Body>> for Bounded {
         };
         Box::pin(async move {
             let answered = tokio::time::timeout(limit, answer).await;
-            answered.unwrap_or_else(|_| Err("the API server does not answer".into()))
+            answered.unwrap_or_else(|_| Err("the request to the API server timed out".into()))
         })
     }
 }
@@ -94,7 +94,7 @@ mod tests {
         };
         let given_up = write(within(Duration::ZERO, true, &server), "silent").await;
         let given_up = given_up.unwrap_err().to_string();
-        assert!(given_up.contains("does not answer"), "{given_up}");
+        assert!(given_up.contains("timed out"), "{given_up}");
         let written = write(bounded(&server), "heard").await.unwrap();
         assert_eq!(written.data.unwrap()["key"], "written");
     }
@@ -106,6 +106,6 @@ mod tests {
         let maps: Api<ConfigMap> = Api::default_namespaced(client);
         let begun = maps.watch(&WatchParams::default(), "0").await;
         let given_up = begun.err().unwrap().to_string();
-        assert!(given_up.contains("does not answer"), "{given_up}");
+        assert!(given_up.contains("timed out"), "{given_up}");
     }
 }

@@ -217,17 +217,19 @@ pub(super) fn metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata {
 
 /// Why an object is not taken that has so many bytes.
 pub(super) fn too_large(bytes: usize) -> String {
-    format!("it has {bytes} bytes, and the mesh keeps objects of at most {OBJECT_BYTES}; split it")
+    format!(
+        "the object has {bytes} bytes, but the limit is {OBJECT_BYTES}; split it into smaller objects"
+    )
 }
 
 /// Why an object is not taken where people write its kind.
 pub(super) fn written_elsewhere(kind: Kind) -> String {
     let place = match kind {
         Kind::MeshSettings => "MeshSettings are".to_owned(),
-        _ => format!("each {kind} of this namespace is"),
+        _ => format!("each {kind} in this namespace is"),
     };
     format!(
-        "{place} written with `maille apply`; this one is taken once `maille delete` has taken those away"
+        "{place} managed with `maille apply`; this object is ignored until you remove those with `maille delete`"
     )
 }
 

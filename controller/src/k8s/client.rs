@@ -17,13 +17,15 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// The kubeconfig.
-    #[error("{0} cannot be used")]
+    #[error("cannot use the kubeconfig {0}")]
     Kubeconfig(std::path::PathBuf, #[source] kube::config::KubeconfigError),
     /// No pod, or one without a token.
-    #[error("this controller does not run in a pod with a service account; name a kubeconfig")]
+    #[error(
+        "this controller is not running in a pod with a service account; configure a kubeconfig"
+    )]
     NoPod(#[source] kube::config::InClusterError),
     /// TLS.
-    #[error("the API server cannot be called")]
+    #[error("cannot create a client for the Kubernetes API server")]
     Client(#[source] kube::Error),
 }
 

@@ -87,13 +87,13 @@ async fn follow<K>(
             Err(error) => {
                 if !std::mem::replace(&mut is_broken, true) {
                     let error = full_text(&error);
-                    warn!(kind = &*K::plural(&()), %error, "cannot be watched; what is known of it stays");
+                    warn!(kind = &*K::plural(&()), %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
                 }
                 continue;
             }
         };
         if std::mem::take(&mut is_broken) {
-            info!(kind = &*K::plural(&()), "watched again");
+            info!(kind = &*K::plural(&()), "watch resumed");
         }
         match event {
             Event::Init => listed = Objects::new(),
@@ -161,7 +161,7 @@ impl Namespaces {
         Format::Label.check(name)?;
         let all: Api<Namespace> = Api::all(self.client.clone());
         let asked = tokio::time::timeout(LOOK_UP_LIMIT, all.get(name)).await;
-        let asked = asked.map_err(|_| "the API server does not answer".to_owned())?;
+        let asked = asked.map_err(|_| "the request to the API server timed out".to_owned())?;
         written(&asked.map_err(|error| full_text(&error))?)
     }
 }

@@ -61,23 +61,23 @@ impl ObserverMetrics {
         let own = Self::default();
         metrics.register(|registry| {
             let counters = [
-                ("kubernetes_observations", "Observations that were agreed on", &own.observations),
-                ("kubernetes_observed", "Objects that they held", &own.parts),
-                ("kubernetes_skipped", "Of these, those that were not taken: a person wrote there first, or a newer version is known", &own.skipped),
+                ("kubernetes_observations", "Batches of changes from Kubernetes that were committed to the Raft log", &own.observations),
+                ("kubernetes_observed", "Objects in the committed batches of changes from Kubernetes", &own.parts),
+                ("kubernetes_skipped", "Objects from Kubernetes that were skipped, because `maille apply` manages them or a newer version is stored", &own.skipped),
             ];
             for (name, text, counter) in counters {
                 registry.register(name, text, counter.clone());
             }
             let gauges = [
-                ("kubernetes_unaddressed", "Services that have no virtual address, since MeshSettings' vipRange has none left", &own.unaddressed),
-                ("kubernetes_observing", "1 where this controller watches Kubernetes", &own.observing),
+                ("kubernetes_unaddressed", "Services without a virtual IP, because the vipRange of MeshSettings is exhausted", &own.unaddressed),
+                ("kubernetes_observing", "1 if this controller is watching Kubernetes, otherwise 0", &own.observing),
             ];
             for (name, text, gauge) in gauges {
                 registry.register(name, text, gauge.clone());
             }
             registry.register(
                 "kubernetes_doubted",
-                "Objects that were missing in a list and are kept until a second list agrees, by kind",
+                "Objects that were missing from a Kubernetes list and are retained until a second list confirms their deletion, by kind",
                 own.doubted.clone(),
             );
         });
@@ -95,7 +95,7 @@ impl ObserverMetrics {
         if set(&self.unaddressed, unaddressed) < unaddressed {
             error!(
                 services = unaddressed,
-                "services have no virtual address, since MeshSettings' vipRange has none left; widen it"
+                "some services have no virtual IP, because the vipRange of MeshSettings is exhausted; widen the range"
             );
         }
     }
@@ -163,7 +163,7 @@ impl Observer {
             };
             let Some(term) = term else { continue };
             self.metrics.observing.set(1);
-            info!(term, "watches Kubernetes");
+            info!(term, "watching Kubernetes");
             tokio::select! {
                 () = stopping.cancelled() => return,
                 lost = terms.wait_for(|now| *now != Some(term)) => if lost.is_err() { return },
@@ -177,7 +177,7 @@ impl Observer {
         let mut states = self.log.state();
         // What the leaders before have written must be here: a list is compared with it.
         while let Err(failure) = self.log.read().await {
-            debug!(term, %failure, "waits for what was agreed on before");
+            debug!(term, %failure, "waiting for the entries of earlier terms to be applied");
             tokio::time::sleep(RETRY).await;
         }
         // Names of accounts are known by it only; it is there from the cluster's first entry on.
@@ -387,7 +387,7 @@ impl<'a> Turn<'a> {
                         info!(
                             ?kind,
                             version = self.versions.of(kind),
-                            "watched as this version"
+                            "watching this API version"
                         );
                         self.anew.insert(kind);
                     }
@@ -421,7 +421,7 @@ impl<'a> Turn<'a> {
                     ?kind,
                     missing,
                     of,
-                    "a list of Kubernetes' lacks too many of those that there are; nothing is deleted until a second list says the same"
+                    "too many known objects are missing from a Kubernetes list; deleting nothing until a second list confirms it"
                 );
             }
         }
@@ -482,7 +482,7 @@ impl<'a> Turn<'a> {
                     }
                 }
                 Err(failure) => {
-                    warn!(term = self.term, %failure, "an observation did not come through; it is made again");
+                    warn!(term = self.term, %failure, "cannot commit changes from Kubernetes; retrying");
                     self.again = Some(Instant::now() + RETRY);
                 }
             }

@@ -46,11 +46,11 @@ impl Replicas {
         let why = match tokio::time::timeout(LIMIT, sets.get_opt(&self.set)).await {
             Ok(Ok(set)) => return staying(&set?),
             Ok(Err(error)) => full_text(&error),
-            Err(_) => format!("no answer within {LIMIT:?}"),
+            Err(_) => format!("no response within {LIMIT:?}"),
         };
         warn!(
             why,
-            "Kubernetes does not say how many controllers it wants; this one stays a member"
+            "cannot read the StatefulSet's replica count; this controller remains a cluster member"
         );
         None
     }

@@ -181,19 +181,19 @@ impl Reporter {
                 Written::Futile(key, looked_at, Some(status))
             }
             Ok(_) => {
-                debug!(%key, "status written");
+                debug!(%key, "status updated");
                 Written::Done
             }
             // Gone or changed since: the watch says how.
             Err(kube::Error::Api(answer)) if matches!(answer.code, 404 | 409) => Written::Done,
             Err(kube::Error::Api(answer)) if answer.code == 422 => {
                 let error = &answer.message;
-                warn!(%key, %error, "the API server refuses a status; it is tried again once the object has changed");
+                warn!(%key, %error, "the API server rejected a status update; retrying when the object changes");
                 Written::Futile(key, looked_at, None)
             }
             Err(error) => {
                 let error = full_text(&error);
-                warn!(%key, %error, "a status could not be written; it is tried again");
+                warn!(%key, %error, "cannot update the status; retrying");
                 Written::Failed
             }
         }

@@ -96,7 +96,7 @@ pub(super) fn refusals(object: &AnyObject) -> Vec<String> {
         let foreign = backends.into_iter();
         let foreign = foreign.filter(|(_, one)| one.refused == Some(BackendRefusal::InvalidKind));
         found.extend(foreign.map(|(place, _)| {
-            format!("spec.rules[{rule}].{place}: a backend of the mesh's is a Service")
+            format!("spec.rules[{rule}].{place}: the backend must be a Service")
         }));
     });
     found

@@ -88,7 +88,7 @@ impl Rules for ClusterRules {
             });
             let answer = answer.await;
             let answer = answer
-                .map_err(|_| format!("no answer within {LIMIT:?}"))?
+                .map_err(|_| format!("no response within {LIMIT:?}"))?
                 .map_err(|error| full_text(&error))?;
             let allowed = answer.status.is_some_and(|status| status.allowed);
             rules.keep(asked, allowed);

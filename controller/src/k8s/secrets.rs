@@ -34,7 +34,7 @@ pub(super) type Files = BTreeMap<String, ByteString>;
 #[derive(Debug, thiserror::Error)]
 pub enum KeepingError {
     /// The API server refused or was away for too long.
-    #[error("the Secret {namespace}/{name} can neither be read nor made: {why}")]
+    #[error("cannot read or create the Secret {namespace}/{name}: {why}")]
     Kubernetes {
         /// Where.
         namespace: String,
@@ -45,7 +45,7 @@ pub enum KeepingError {
     },
     /// Somebody changed it.
     #[error(
-        "the Secret {SECRETS} has no proper `{0}`: restore it from your backup, or, where no controller has ever run with it, delete it"
+        "the Secret {SECRETS} has no valid `{0}`: restore the Secret from a backup, or delete it if no controller has ever run with it"
     )]
     Incomplete(&'static str),
     /// They cannot be made, or not be written.
@@ -111,7 +111,7 @@ impl Keeper {
                 Ok(Ok(files)) => return Ok(files),
                 Ok(Err(Attempt::Make(failure))) => return Err(failure.into()),
                 Ok(Err(Attempt::Call(why))) => why,
-                Err(_) => format!("no answer within {CALL_LIMIT:?}"),
+                Err(_) => format!("no response within {CALL_LIMIT:?}"),
             };
             if Instant::now() + PAUSE >= deadline {
                 let namespace = self.1.default_namespace().to_owned();
@@ -124,7 +124,7 @@ impl Keeper {
             if why != said {
                 warn!(
                     secret = name,
-                    why, "the API server does not help yet; trying again"
+                    why, "cannot read or create the Secret; retrying"
                 );
                 said = why;
             }
@@ -157,7 +157,7 @@ impl Keeper {
         };
         match self.0.create(&PostParams::default(), &secret).await {
             Ok(_) => {
-                info!(secret = name, "made it");
+                info!(secret = name, "created the Secret");
                 Ok(files)
             }
             // Another controller was faster.

@@ -198,7 +198,7 @@ fn live(is_live: bool) -> Condition {
         false => Condition::bad(
             "Live",
             "Behind",
-            "not every proxy has acknowledged it; `maille proxies` names those that have not"
+            "some proxies have not acknowledged this change; run `maille proxies` to see which"
                 .to_owned(),
         ),
     }
@@ -220,7 +220,7 @@ fn standing(key: &ObjectKey, entry: &Entry, state: &State) -> Option<Standing> {
     }
     let refused = |reason, message: String| {
         let before = match state.observed().contains_key(key) {
-            true => "; what was accepted before still holds",
+            true => "; the last accepted version remains in effect",
             false => "",
         };
         Some(Standing::Not(reason, format!("{message}{before}")))
@@ -239,7 +239,8 @@ fn standing(key: &ObjectKey, entry: &Entry, state: &State) -> Option<Standing> {
             if key.kind() != Kind::MeshSettings || state.has_addresses(json) {
                 return None;
             }
-            let message = "spec.vipRange: it has too few free addresses for all services; widen it";
+            let message =
+                "spec.vipRange: the range has too few free addresses for all services; widen it";
             refused("AddressesExhausted", message.to_owned())
         }
         Verdict::Refused(problems) => refused("UnsupportedValue", listed(problems)),

@@ -30,7 +30,7 @@ pub(super) async fn restored(client: &Client, mut version: u64) -> u64 {
                 warn!(
                     before = version,
                     now,
-                    "Kubernetes' storage is older than it was: it was restored. All is listed anew, and what there is now holds"
+                    "the Kubernetes resource version went backwards, so its storage was restored; listing all objects again and adopting the restored state"
                 );
                 return now;
             }

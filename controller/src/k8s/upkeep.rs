@@ -54,7 +54,7 @@ enum KeepError {
     #[error(transparent)]
     Kubernetes(#[from] kube::Error),
     /// What this controller has of the cluster's secrets is of no use.
-    #[error("no certificate can be made")]
+    #[error("cannot issue a certificate")]
     Certificate(#[from] InitError),
 }
 
@@ -106,7 +106,7 @@ pub fn keep(
 }
 
 fn administrators_certificate(client: Client, secrets: Arc<Path>) -> Kept {
-    let name = "the administrator's certificate";
+    let name = "administrator certificate";
     Kept::new(name, stream::pending(), move || {
         let (client, secrets) = (client.clone(), Arc::clone(&secrets));
         async move { administrator::keep(client, &secrets).await }
@@ -118,7 +118,7 @@ fn peoples_certificates(
     secrets: Arc<Path>,
     asked: Known<CertificateSigningRequest>,
 ) -> Kept {
-    Kept::new("people's certificates", asked.changes(), move || {
+    Kept::new("user certificates", asked.changes(), move || {
         let (client, secrets) = (client.clone(), Arc::clone(&secrets));
         let asked = asked.now();
         async move { people::keep(client, &secrets, asked).await }
@@ -126,7 +126,7 @@ fn peoples_certificates(
 }
 
 fn webhooks_bundle(client: Client, state: watch::Receiver<Arc<State>>) -> Kept {
-    Kept::new("the webhooks' caBundle", root_changes(&state), move || {
+    Kept::new("webhook caBundle", root_changes(&state), move || {
         webhooks::keep(client.clone(), bundle(&state))
     })
 }
@@ -143,7 +143,7 @@ fn roots_everywhere(
         written.changes().boxed(),
     ]);
     let refusals = Arc::new(Refusals::default());
-    Kept::new("the mesh's roots in every namespace", signals, move || {
+    Kept::new("root certificate ConfigMaps", signals, move || {
         let (known, written) = (known.now(), written.now());
         let refusals = Arc::clone(&refusals);
         roots::keep(client.clone(), bundle(&state), known, written, refusals)
@@ -152,7 +152,7 @@ fn roots_everywhere(
 
 fn namespaces_labels(client: Client, known: Known<Namespace>, linkerd: bool) -> Kept {
     let refusals = Arc::new(Refusals::default());
-    Kept::new("namespaces' labels", known.changes(), move || {
+    Kept::new("namespace labels", known.changes(), move || {
         let refusals = Arc::clone(&refusals);
         labels::keep(client.clone(), known.now(), linkerd, refusals)
     })
@@ -160,9 +160,11 @@ fn namespaces_labels(client: Client, known: Known<Namespace>, linkerd: bool) -> 
 
 fn pods_redirection(client: Client, waiting: Known<Pod>) -> Kept {
     let evictions = Arc::new(redirection::Evictions::default());
-    Kept::new("pods' redirection", waiting.changes(), move || {
-        redirection::keep(client.clone(), waiting.now(), Arc::clone(&evictions))
-    })
+    Kept::new(
+        "eviction of pods without redirection",
+        waiting.changes(),
+        move || redirection::keep(client.clone(), waiting.now(), Arc::clone(&evictions)),
+    )
 }
 
 impl Kept {
@@ -189,14 +191,14 @@ impl Kept {
                 let pause = match (self.look)().await {
                     Ok(()) => {
                         if std::mem::take(&mut is_broken) {
-                            info!(what = self.name, "kept again");
+                            info!(what = self.name, "reconciliation recovered");
                         }
                         LOOK
                     }
                     Err(error) => {
                         if !std::mem::replace(&mut is_broken, true) {
                             let error = full_text(&error);
-                            warn!(what = self.name, %error, "cannot be kept in Kubernetes; it is tried over");
+                            warn!(what = self.name, %error, "cannot reconcile with Kubernetes; retrying");
                         }
                         RETRY
                     }

@@ -179,7 +179,7 @@ mod tests {
         let rule = json!({"matches": [{"headers": headers}]});
         let web = json!({"group": "", "kind": "Service", "name": "web"});
         let spec = json!({"parentRefs": [web], "rules": [rule]});
-        check(Kind::HttpRoute, spec, &[], &["spec: it has"]);
+        check(Kind::HttpRoute, spec, &[], &["spec: the object has"]);
     }
 
     #[test]

@@ -113,7 +113,7 @@ pub(super) fn services(client: Client) -> BoxStream<'static, Vec<Sight>> {
         let name = translate::name(&service.metadata)?;
         let left_out = translate::ports_left_out(service);
         if left_out > 0 {
-            tracing::warn!(service = %name, left_out, "a service has more ports than the mesh takes; the last are called in plain text. Split it");
+            tracing::warn!(service = %name, left_out, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
         }
         let seen = match topology::is_auto(&service.metadata) {
             true => topology::both(service).map(Seen::Auto),
@@ -416,7 +416,7 @@ impl Complaints {
         if due {
             self.last = Some(Instant::now());
             let error = full_text(error);
-            tracing::warn!(kind = plural, %error, "Kubernetes does not let this kind be watched; what is known of it stays as it is");
+            tracing::warn!(kind = plural, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
         }
     }
 
@@ -424,7 +424,7 @@ impl Complaints {
         if !std::mem::replace(&mut self.is_missing, true) {
             tracing::info!(
                 kind = plural,
-                "Kubernetes has no such kind; it is looked for again"
+                "this kind is not installed in Kubernetes; checking again periodically"
             );
         }
     }
@@ -432,7 +432,7 @@ impl Complaints {
     fn end(&mut self, plural: &str) {
         let was_missing = std::mem::take(&mut self.is_missing);
         if self.last.take().is_some() || was_missing {
-            tracing::info!(kind = plural, "watched again");
+            tracing::info!(kind = plural, "watch resumed");
         }
     }
 }

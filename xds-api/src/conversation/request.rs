@@ -59,7 +59,7 @@ impl Request {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Refusal {
     /// On an aggregated stream nothing implies the type.
-    #[error("the request has no type_url: an aggregated stream needs it in every request")]
+    #[error("the request has no type_url: every request on an aggregated stream needs one")]
     NoType,
     /// The first request must say who is asking.
     #[error("the stream's first request has no node")]
@@ -68,13 +68,17 @@ pub enum Refusal {
     #[error("a stream may subscribe to at most {MAX_NAMES} names: unsubscribe from some first")]
     TooManyNames,
     /// More resources that the client says it holds than a server can keep.
-    #[error("more than {MAX_WAITING} initial_resource_versions: without any, all is sent anew")]
+    #[error(
+        "the request has more than {MAX_WAITING} initial_resource_versions: omit them to receive all resources again"
+    )]
     TooManyHeld,
     /// Names come and go faster than the client lets them be answered.
-    #[error("more than {MAX_WAITING} names wait for an answer: acknowledge what was sent")]
+    #[error(
+        "more than {MAX_WAITING} resource names are waiting for a response: acknowledge the earlier responses first"
+    )]
     TooManyWaiting,
     /// A name that is nobody's.
-    #[error("a resource name has at most {MAX_NAME} bytes, one of the request has {0}")]
+    #[error("a resource name may have at most {MAX_NAME} bytes, but one in the request has {0}")]
     LongName(usize),
 }
 

@@ -240,8 +240,12 @@ impl Client {
     }
 
     fn read(&self, response: DeltaDiscoveryResponse) -> Result<Received, String> {
-        let kind = TypeUrl::parse(&response.type_url)
-            .ok_or_else(|| format!("type {:?} was not asked for", response.type_url))?;
+        let kind = TypeUrl::parse(&response.type_url).ok_or_else(|| {
+            format!(
+                "the response has type {:?}, which was not requested",
+                response.type_url
+            )
+        })?;
         let kept = &self.types[kind.index()];
         let wanted = |name: &str| kept.wildcard || kept.named.contains(name);
         let mut seen = BTreeSet::new();
@@ -249,14 +253,14 @@ impl Client {
         for resource in response.resources {
             let name: Arc<str> = resource.name.into();
             if !seen.insert(name.clone()) {
-                return Err(format!("{name:?} stands twice in one response"));
+                return Err(format!("resource {name:?} appears twice in one response"));
             }
             let any = resource
                 .resource
-                .ok_or_else(|| format!("{name:?} has no body"))?;
+                .ok_or_else(|| format!("resource {name:?} has no body"))?;
             if any.type_url != response.type_url {
                 return Err(format!(
-                    "{name:?} is a {:?} in a response of {kind}",
+                    "resource {name:?} has type {:?} in a response of type {kind}",
                     any.type_url
                 ));
             }
@@ -274,7 +278,9 @@ impl Client {
             .map(Arc::from)
             .collect();
         if let Some(name) = removed.iter().find(|name| seen.contains(*name)) {
-            return Err(format!("{name:?} is both sent and removed"));
+            return Err(format!(
+                "resource {name:?} is both sent and removed in one response"
+            ));
         }
         Ok(Received {
             kind,

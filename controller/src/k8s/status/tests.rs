@@ -292,7 +292,7 @@ fn our_own_kinds_are_told_whether_they_are_accepted_and_live() {
     let status = shop.wanted().unwrap();
     let message = status["conditions"][0]["message"].as_str().unwrap();
     assert!(
-        message.ends_with("what was accepted before still holds"),
+        message.ends_with("the last accepted version remains in effect"),
         "{message}"
     );
     assert_eq!(shop.log.state.mesh().traffic_policies().len(), 1);

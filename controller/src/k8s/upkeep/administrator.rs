@@ -43,7 +43,7 @@ pub(super) async fn keep(client: Client, secrets: &Path) -> Result<(), KeepError
         ..PatchParams::default()
     };
     kept.patch(ADMIN, &parameters, &patch).await?;
-    info!(secret = ADMIN, "made its certificate anew");
+    info!(secret = ADMIN, "renewed the administrator certificate");
     Ok(())
 }
 

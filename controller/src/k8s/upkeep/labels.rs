@@ -48,10 +48,10 @@ pub(super) async fn keep(
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             written => written.map(drop),
         };
-        let what = "the label by which the API server knows whether its pods get sidecars";
+        let what = "the label that enables sidecar injection";
         // One that may not be changed keeps no other out of the mesh.
         if let Some(error) = refusals.remember(&name, written, what) {
-            tracing::debug!(namespace = name, %error, "the label was not written");
+            tracing::debug!(namespace = name, %error, "cannot update the namespace's injection label");
             failed.get_or_insert(error);
         }
     }

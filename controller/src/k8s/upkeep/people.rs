@@ -78,7 +78,7 @@ async fn answer(
     let person = request.spec.username.as_deref().unwrap_or_default();
     let approved = has(request, APPROVED);
     let (decision, message) = match &made {
-        Ok(_) => (APPROVED, "the API server knows who asks"),
+        Ok(_) => (APPROVED, "the API server authenticated the requester"),
         Err(why) if approved => (FAILED, why.as_str()),
         Err(why) => (DENIED, why.as_str()),
     };
@@ -116,7 +116,7 @@ async fn answer(
         Ok(()) => {
             info!(
                 request = name,
-                person, decision, "answered somebody who asked for a certificate"
+                person, decision, "processed a user's certificate signing request"
             );
             Ok(())
         }

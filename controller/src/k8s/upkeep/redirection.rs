@@ -29,7 +29,7 @@ const REPLACED: SignedDuration = SignedDuration::from_mins(1);
 const REMEMBERED: SignedDuration = SignedDuration::from_hours(24);
 /// Whose events they are.
 const REPORTER: &str = "maille.dev/redirection";
-const WHY: &str = "its node had no plugin that redirects its traffic when this pod was made, and only a new one gets it (docs/cni.md)";
+const WHY: &str = "the CNI plugin was not installed on the node when this pod was created, and only new pods are redirected (see docs/guides/cni.md)";
 
 /// The uid of whoever makes the pods, and why they may not be redirected: by a runtime class with a kernel of its own on all nodes, else by their node.
 type Cause = (String, Option<String>);
@@ -127,14 +127,14 @@ pub(super) async fn keep(
                     secondary: None,
                 };
                 if let Err(error) = recorder.publish(&event, &pod.object_ref(&())).await {
-                    debug!(%error, "an event was not taken");
+                    debug!(%error, "cannot publish an event");
                 }
             }
             // It has gone, another has its name, or its disruption budget wants it to stay for now.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => {}
             // One that may not be evicted keeps no other from it.
             Err(error) => {
-                debug!(pod = name, %error, "not evicted");
+                debug!(pod = name, %error, "cannot evict the pod");
                 failed.get_or_insert(error);
             }
         }
@@ -190,8 +190,8 @@ fn note(pod: &Pod) -> String {
     match runtime_class(pod) {
         None => format!("evicted: {WHY}"),
         Some(class) => format!(
-            "evicted: {WHY}. Where the runtime class `{class}` brings a kernel of its own no node can redirect it: \
-             have the pod do so by config.maille.dev/node-redirection: disabled"
+            "evicted: {WHY}. If the runtime class `{class}` runs its own kernel, the node cannot redirect the pod: \
+             set config.maille.dev/node-redirection: disabled to redirect inside the pod"
         ),
     }
 }

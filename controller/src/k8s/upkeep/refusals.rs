@@ -44,7 +44,7 @@ impl Refusals {
                     warn!(
                         namespace = name,
                         refusal = status.message,
-                        "does not take {what}; it is asked again each minute"
+                        "the API server rejected {what}; retrying every minute"
                     );
                 }
                 None

@@ -50,7 +50,7 @@ pub(super) async fn keep(
         .await;
     let mut failed = None;
     for (name, written) in all {
-        let what = "the mesh's roots, without which no sidecar starts there";
+        let what = "the root certificate ConfigMap, which sidecars in this namespace need to start";
         if let Some(error) = refusals.remember(&name, written, what) {
             failed.get_or_insert(error);
         }
