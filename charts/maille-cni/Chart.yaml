@@ -1,6 +1,6 @@
 apiVersion: v2
 name: maille-cni
-description: Has the nodes redirect the traffic of pods with sidecars of Maille, the service mesh, so that no pod needs rights for it. Install it before the chart `maille`.
+description: CNI plugin for the Maille service mesh. Redirects pod traffic on the node, so that meshed pods do not need NET_ADMIN. Install it before the `maille` chart.
 type: application
 version: 0.1.0
 appVersion: 0.1.0

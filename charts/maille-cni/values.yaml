@@ -1,20 +1,21 @@
-# Where the image is. `make images` makes it.
+# The maille-init image. Build it with `make images`.
 image:
   registry: localhost
-  # The chart's version where it is empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets by which it is pulled, in this namespace.
+  # Names of image pull Secrets in this namespace.
   pullSecrets: []
 
-# Where the nodes' container runtime looks for its plugins, and for the configuration of its network.
+# The container runtime's CNI plugin directory and CNI configuration directory on each node.
 binDir: /opt/cni/bin
 confDir: /etc/cni/net.d
 
-# Takes the plugin out of all nodes' networks. Do that before you uninstall the chart, and wait until it is rolled out.
+# Remove the plugin from the CNI configuration of all nodes. Set this and wait for the rollout
+# before you uninstall the chart.
 remove: false
 
-# spc_t where SELinux keeps containers from a node's files.
+# Set to spc_t if SELinux blocks containers from accessing the node's files.
 seLinuxType: ""
 
 resources:

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: maille
-description: Maille, the service mesh. Its control plane, the injector of sidecars, and what both may do.
+description: The Maille service mesh control plane, with its sidecar injector and RBAC roles.
 type: application
 version: 0.1.0
 appVersion: 0.1.0

@@ -1,4 +1,5 @@
-# For clusters on which others rely: helm install maille charts/maille -f charts/maille/values-ha.yaml
+# High-availability values for production clusters:
+#   helm install maille charts/maille -f charts/maille/values-ha.yaml
 replicas: 3
 antiAffinity: required
 priorityClassName: system-cluster-critical

@@ -1,32 +1,36 @@
-# The mesh's SPIFFE trust domain. It stands in every identity, and never changes after the installation.
+# The mesh's SPIFFE trust domain. It is part of every identity and cannot be changed after
+# installation.
 trustDomain: cluster.local
-# A root of your own: the name of a Secret in this namespace with `tls.crt` and `tls.key`, as cert-manager writes them (docs/rotation.md). Without it the mesh makes one.
+# To use your own root CA, the name of a Secret in this namespace with `tls.crt` and `tls.key`, such
+# as one from cert-manager. If empty, the mesh generates a root CA. See docs/guides/certificates.md.
 rootSecret: ""
-# The domain of the cluster's services.
+# The cluster's DNS domain.
 clusterDomain: cluster.local
 
-# How many controllers agree on the mesh: 3 or 5; 1 survives no failure.
+# The number of controllers: 1, 3 or 5. A single controller tolerates no failure.
 replicas: 3
 
-# Where the images are. `make images` makes them.
+# The container images. Build them with `make images`.
 image:
   registry: localhost
-  # The chart's version where it is empty.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of Secrets by which the controllers' is pulled, in this namespace. Pods with sidecars need their own (docs/injection.md).
+  # Names of image pull Secrets in this namespace, for the controller image. Meshed pods need their
+  # own: see docs/guides/sidecar-injection.md.
   pullSecrets: []
 
-# Where controllers keep what they have agreed on.
+# Storage for the controllers' Raft log and state.
 storage:
-  # The class of each one's volume; the cluster's default where it is empty, none for `-`: volumes that are there already are taken then.
+  # The StorageClass of each controller's volume. If empty, the cluster's default is used. `-` means
+  # no class, which binds existing PersistentVolumes.
   class: ""
   size: 2Gi
-  # What becomes of the volumes with the installation: Retain or Delete.
+  # What happens to the volumes on uninstall: Retain or Delete.
   whenDeleted: Retain
-  # A claim that is there already, for all of them: each has a folder in it.
+  # An existing PersistentVolumeClaim for all controllers to share. Each uses its own subdirectory.
   existingClaim: ""
-  # Nothing is kept, for a trial: the mesh begins anew when all pods have gone.
+  # Store the state in memory, for trials only. The state is lost if all controller pods are lost.
   memory: false
 
 log:
@@ -34,30 +38,37 @@ log:
   # text or json
   format: text
 
-# More of the controllers' configuration, as docs/three-hosts.md has it, for example `leafLifetime: 12h`. What the chart writes itself is refused here.
+# Additional controller configuration, for example `leafLifetime: 12h`. Fields that the chart sets
+# itself are rejected here. See docs/reference/controller-configuration.md.
 configuration: {}
 
 injector:
-  # false: no pod gets a sidecar but by `maille inject --manual`.
+  # Enable automatic sidecar injection. If false, pods get a sidecar only through `maille inject
+  # --manual`.
   enabled: true
-  # What happens to a pod that is to have a sidecar while no controller answers: Fail refuses it, Ignore lets it run without. All others start in either case.
+  # What happens to a pod that needs a sidecar while no controller responds: Fail rejects the pod,
+  # and Ignore starts it without a sidecar. Other pods start in either case.
   failurePolicy: Fail
-  # Sidecars are init containers that go on running; false: ordinary containers.
+  # Inject the proxy as a native sidecar (a restartable init container). If false, it is a regular
+  # container.
   nativeSidecars: true
-  # Understand Linkerd's annotations, too: `linkerd.io/inject` and `config.linkerd.io/*`.
+  # Also accept Linkerd's annotations: `linkerd.io/inject` and `config.linkerd.io/*`.
   linkerdCompat: false
-  # Namespaces that are never looked at, beside the one that this is installed in.
+  # Namespaces that the injector ignores, in addition to the release namespace.
   excludedNamespaces: [kube-system]
-  # Settings of all sidecars: `config.maille.dev/*` without the prefix, for example `proxy-memory-request: 64Mi`.
+  # Default settings for all sidecars: the `config.maille.dev/*` annotations without the prefix, for
+  # example `proxy-memory-request: 64Mi`.
   defaults: {}
-  # An Envoy for pods that ask for one as their sidecar.
+  # The Envoy image for pods that request Envoy as their sidecar.
   envoyImage: ""
 
 cni:
-  # Nodes redirect the traffic of pods with sidecars, and no init container needs rights for it. Install the chart `maille-cni` before (docs/cni.md).
+  # Redirect pod traffic with the CNI plugin, so that pods do not need an init container with
+  # NET_ADMIN. Install the `maille-cni` chart first. See docs/guides/cni.md.
   enabled: false
 
-# On OpenShift: lets the controllers run as the user that they have (the constraint `nonroot-v2`; with `hostNetwork`, `privileged`).
+# Set on OpenShift. Grants the `nonroot-v2` SCC (and `privileged` with `hostNetwork`), so that the
+# controllers can run with their fixed UID.
 openshift: false
 
 resources:
@@ -67,40 +78,45 @@ resources:
   limits:
     memory: 1Gi
 
-# Controllers in their nodes' own network, one a node: for an API server that has no way to the pods' (docs/install.md).
+# Run the controllers in the host network, at most one per node. Use this if the API server cannot
+# reach the pod network. See docs/guides/install-kubernetes.md.
 hostNetwork: false
-# Whether two controllers may stand on one node: `required` never, `preferred` only if they must, `none` does not care.
+# Pod anti-affinity of the controllers: `required` never puts two on one node, `preferred` avoids it
+# if possible, and `none` sets no rule.
 antiAffinity: preferred
 nodeSelector:
   kubernetes.io/os: linux
 tolerations: []
 priorityClassName: ""
 podLabels: {}
-# Prometheus finds the controllers' metrics by these, where it goes by annotations.
+# The default annotations let an annotation-based Prometheus scrape the controllers.
 podAnnotations:
   prometheus.io/scrape: "true"
   prometheus.io/port: "4704"
 
-# Lets only those calls reach the controllers that they are there for.
+# Create a NetworkPolicy that allows only the expected inbound traffic to the controllers.
 networkPolicy:
   enabled: false
 
-# Lets a Prometheus operator read the metrics of controllers and of sidecars in all namespaces.
+# Create Prometheus Operator PodMonitors for the controllers and for sidecars in all namespaces.
 podMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
-# A way in for hosts outside of the cluster that are to join the mesh (docs/hosts.md).
+# Expose the controllers to hosts outside the cluster, so that those hosts can join the mesh. See
+# docs/guides/install-hosts.md.
 hosts:
-  # The kind of service by which they reach the controllers' port 4700: LoadBalancer, NodePort, or none.
+  # The type of the Service that exposes the controllers' port 4700: LoadBalancer, NodePort or none.
   service: none
-  # The networks that a load balancer lets in, such as 10.0.0.0/8; everybody where there are none.
+  # The source networks that the load balancer allows, such as 10.0.0.0/8. If empty, all are
+  # allowed.
   sourceRanges: []
-  # For whoever makes the load balancer, for example that it is an internal one.
+  # Annotations on the Service, for example to request an internal load balancer.
   annotations: {}
 
-# People who use `maille` on this cluster by their own kubeconfigs, as far as its roles let them (docs/access.md).
+# Kubernetes users who run `maille` with their own kubeconfig. RBAC determines what they can do. See
+# docs/guides/admin-access.md.
 people:
-  # Names of groups, as the API server knows them. Whoever administers the cluster needs none.
+  # The Kubernetes groups that may connect to the controllers. Cluster administrators always can.
   groups: []

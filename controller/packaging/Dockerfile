@@ -1,4 +1,4 @@
-# The controller's image, with the command line in it for whoever enters the pod. After `make release`:
+# The controller image. It includes the CLI for use with `kubectl exec`. After `make release`:
 #   docker build --file controller/packaging/Dockerfile --tag maille-controller target/release-bin
 FROM scratch
 COPY maille-controller maille /usr/bin/

@@ -1,9 +1,11 @@
-# The configuration of this host's controller: copy it to /etc/maille/controller.yaml and write in what is this host's own.
-# `maille-controller check-config --config /etc/maille/controller.yaml` says what is wrong with it.
+# Example controller configuration. Copy it to /etc/maille/controller.yaml and edit it for this
+# host.
+# Validate it with `maille-controller check-config --config /etc/maille/controller.yaml`.
 name: c1
 trustDomain: mesh.example.com
 dataDir: /var/lib/maille/data
-# What `maille-controller init` made, readable by the user `maille` alone. A controller that joins by token fetches it.
+# The secrets that `maille-controller init` generated. Only the user `maille` may read them. A
+# controller that joins with a token fetches them automatically.
 secrets: /var/lib/maille/secrets
 adminSocket: /run/maille/admin.sock
 peers: ["c1:4701", "c2:4701", "c3:4701"]

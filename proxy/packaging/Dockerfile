@@ -1,4 +1,4 @@
-# The sidecar's image. After `make release`:
+# The sidecar image. After `make release`:
 #   docker build --file proxy/packaging/Dockerfile --tag maille-proxy target/release-bin
 FROM scratch
 COPY maille-proxy /usr/bin/

@@ -1,5 +1,7 @@
-# The configuration of a sidecar that several workloads of this host share: copy it to /etc/maille/proxy.yaml and write in what is this host's own.
-# `maille-proxy check-config --config /etc/maille/proxy.yaml` says what is wrong with it; shared-host.md beside this has every field.
+# Example configuration for a sidecar that several workloads on one host share. Copy it to
+# /etc/maille/proxy.yaml and edit it for this host.
+# Validate it with `maille-proxy check-config --config /etc/maille/proxy.yaml`.
+# See /usr/share/doc/maille-proxy/guides/shared-host.md.
 controllers: ["c1.example.com:4700", "c2.example.com:4700", "c3.example.com:4700"]
 workloads:
 - namespace: shop

@@ -1,5 +1,6 @@
-# The configuration of this host's sidecar: copy it to /etc/maille/proxy.yaml and write in what is this host's own.
-# `maille-proxy check-config --config /etc/maille/proxy.yaml` says what is wrong with it; sidecar.md beside this has every field.
+# Example sidecar configuration. Copy it to /etc/maille/proxy.yaml and edit it for this host.
+# Validate it with `maille-proxy check-config --config /etc/maille/proxy.yaml`.
+# All fields are described in /usr/share/doc/maille-proxy/reference/sidecar-configuration.md.
 joinTokenFile: /etc/maille/proxy.token
 workload:
   namespace: shop

@@ -8,12 +8,12 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/name: maille-cni
 {{- end }}
 
-{{- /* What both containers are, beside their names and one argument. */ -}}
+{{- /* The fields that both containers share. Only their names and one argument differ. */ -}}
 {{- define "maille-cni.container" -}}
 image: {{ .Values.image.registry }}/maille-init:{{ .Values.image.tag | default .Chart.AppVersion }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
-  # The directories are root's, and nothing else is asked of it.
+  # Root owns the CNI directories. The container needs no other privileges.
   runAsUser: 0
   runAsGroup: 0
   allowPrivilegeEscalation: false

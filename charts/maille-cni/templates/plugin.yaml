@@ -7,7 +7,8 @@ metadata:
     {{- include "maille-cni.labels" . | nindent 4 }}
 automountServiceAccountToken: false
 ---
-# Outside of kube-system some clusters, GKE's among them, take pods of such a class only where a quota speaks of it.
+# Some clusters, such as GKE, admit pods of this priority class outside kube-system only if a
+# ResourceQuota covers the class.
 apiVersion: v1
 kind: ResourceQuota
 metadata:
@@ -17,7 +18,7 @@ metadata:
     {{- include "maille-cni.labels" . | nindent 4 }}
 spec:
   hard:
-    # More than the nodes of any cluster.
+    # More than the node count of any cluster.
     pods: 20000
   scopeSelector:
     matchExpressions:
@@ -38,7 +39,7 @@ spec:
     matchLabels:
       {{- include "maille-cni.selector" . | nindent 6 }}
   updateStrategy:
-    # The plugin works on while nobody watches over it.
+    # The installed plugin keeps working while this pod is down.
     rollingUpdate:
       maxUnavailable: 20%
   template:
@@ -52,7 +53,7 @@ spec:
       serviceAccountName: maille-cni
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # It is there before the node has a network for pods, so that the first of them finds the plugin.
+      # Starts before the node has a pod network, so that the plugin is in place for the first pod.
       hostNetwork: true
       priorityClassName: system-node-critical
       nodeSelector:
@@ -61,7 +62,7 @@ spec:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             nodeSelectorTerms:
-              # What is a node by name only has no directories, and a pod that waits there keeps the rollout from its end.
+              # Virtual nodes have no host directories. A pod pending there would block the rollout.
               - matchExpressions:
                   - key: eks.amazonaws.com/compute-type
                     operator: NotIn
@@ -71,7 +72,7 @@ spec:
                     values: [virtual-kubelet]
       tolerations:
         - operator: Exists
-      # It does not listen to signals, and leaves nothing half done.
+      # The process does not handle signals, and can be killed safely at any time.
       terminationGracePeriodSeconds: 1
       securityContext:
         seccompProfile:
@@ -83,7 +84,7 @@ spec:
         {{- end }}
       {{- end }}
       initContainers:
-        # It ends when the node is as it shall be: who waits for the DaemonSet waits for that.
+        # Exits once the plugin is installed (or removed), so that `rollout status` waits for that.
         - name: settle
           args:
             {{- include "maille-cni.arguments" . | nindent 12 }}

@@ -1,4 +1,6 @@
-{{- /* What is said more than once. `maille install` renders these files, too, and knows a small part of the language: see docs/install.md before you use more of it. */ -}}
+{{- /* Shared template fragments. `maille install` also renders these files, and supports
+       only a subset of Helm's template language: see cli/src/template/ before you use a new
+       construct. */ -}}
 
 {{- define "maille.labels" -}}
 app.kubernetes.io/part-of: maille
@@ -6,22 +8,25 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 {{- end }}
 
-{{- /* By these a controller's pod is known. They can never change: a StatefulSet's selector is immutable. */ -}}
+{{- /* Selector labels of the controller pods. Never change them: a StatefulSet's selector is
+       immutable. */ -}}
 {{- define "maille.selector" -}}
 app.kubernetes.io/name: maille-controller
 {{- end }}
 
-{{- /* What follows an image's name. */ -}}
+{{- /* The image tag. */ -}}
 {{- define "maille.tag" -}}
 {{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
-{{- /* The domain of this namespace's services. */ -}}
+{{- /* The DNS domain of the Services in this namespace. */ -}}
 {{- define "maille.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{- /* The configuration of every controller: each takes its own name and addresses from its host's name. The name that pods are told ends in a dot: without it they would ask for it in three domains of their own before. */ -}}
+{{- /* The configuration of all controllers. Each derives its name and addresses from its
+       hostname. The controller address for sidecars ends in a dot, which saves three DNS
+       search-domain lookups. */ -}}
 {{- define "maille.configuration" -}}
 dataDir: /var/lib/maille/controller
 secrets: /run/maille/secrets
@@ -70,7 +75,7 @@ capabilities:
   drop: [ALL]
 {{- end }}
 
-{{- /* What all ways to a sidecar have in common. */ -}}
+{{- /* The fields that all injection webhooks share. */ -}}
 {{- define "maille.injection" -}}
 clientConfig:
   service:
@@ -89,7 +94,8 @@ timeoutSeconds: 5
 reinvocationPolicy: IfNeeded
 {{- end }}
 
-{{- /* Pods of namespaces that are marked. The controllers keep a namespace's label in step with its annotation. */ -}}
+{{- /* Selects namespaces with injection enabled. The controllers keep a namespace's label in
+       sync with its annotation. */ -}}
 {{- define "maille.marked" -}}
 namespaceSelector:
   matchExpressions:
@@ -99,7 +105,7 @@ namespaceSelector:
     {{- include "maille.excluded" . | nindent 4 }}
 {{- end }}
 
-{{- /* Pods anywhere else. */ -}}
+{{- /* Selects all other namespaces. */ -}}
 {{- define "maille.unmarked" -}}
 namespaceSelector:
   matchExpressions:
@@ -109,7 +115,8 @@ namespaceSelector:
     {{- include "maille.excluded" . | nindent 4 }}
 {{- end }}
 
-{{- /* What a pod itself says, if anything, in CEL. The injector reads the same in the same order. */ -}}
+{{- /* CEL: the pod's own injection setting, if any. The injector reads the same keys in the
+       same order. */ -}}
 {{- define "maille.said" -}}
 object.metadata.?annotations[?'maille.dev/inject']
 .or(object.metadata.?labels[?'maille.dev/inject'])
@@ -119,7 +126,8 @@ object.metadata.?annotations[?'maille.dev/inject']
 {{- end }}
 {{- end }}
 
-{{- /* Whether a pod can have no sidecar, in CEL. The injector leaves these alone, too, and says why. */ -}}
+{{- /* CEL: whether the pod cannot have a sidecar. The injector also skips these pods, and
+       reports why. */ -}}
 {{- define "maille.impossible" -}}
 object.spec.?hostNetwork.orValue(false)
 || object.spec.?os.?name.orValue('') == 'windows'

@@ -13,7 +13,7 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
 rules:
-  # What becomes the mesh.
+  # Watch the resources that make up the mesh.
   - apiGroups: [""]
     resources: [nodes, namespaces, services, pods]
     verbs: [get, list, watch]
@@ -26,18 +26,18 @@ rules:
   - apiGroups: [maille.dev]
     resources: [workloads, authorizationpolicies, trafficpolicies, meshsettings]
     verbs: [get, list, watch]
-  # What became of it.
+  # Report their status.
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status]
     verbs: [patch]
   - apiGroups: [maille.dev]
     resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, meshsettings/status]
     verbs: [patch]
-  # Whose a pod's token is.
+  # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
-  # Who a person is that calls a controller, and what that one may.
+  # Authenticate and authorize Kubernetes users who call a controller.
   - apiGroups: [certificates.k8s.io]
     resources: [certificatesigningrequests]
     verbs: [get, list, watch]
@@ -51,12 +51,12 @@ rules:
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
-  # Whom pods trust first, in every namespace.
+  # Publish the root certificates in every namespace.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [maille-roots]
     verbs: [get, list, watch, create, patch]
-  # Whom the API server trusts, and whether there is an injector.
+  # Maintain the validating webhook's caBundle, and detect whether the injector is installed.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
     resourceNames: [maille-validator]
@@ -66,7 +66,8 @@ rules:
     resourceNames: [maille-injector]
     verbs: [get]
   {{- if .Values.injector.enabled }}
-  # The same for the injector, a namespace's mark as its label, and what became of a pod.
+  # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record
+  # events for pods.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
     resourceNames: [maille-injector]
@@ -78,7 +79,7 @@ rules:
     resources: [events]
     verbs: [create, patch]
   {{- if .Values.cni.enabled }}
-  # A pod that its node does not redirect makes room for one that it does.
+  # Evict pods that their node does not redirect, so that they are recreated.
   - apiGroups: [""]
     resources: [pods/eviction]
     verbs: [create]
@@ -108,7 +109,8 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
 rules:
-  # The cluster's own secrets are made once, and never written over; the administrator's certificate is, before it ends.
+  # The cluster's secrets are created once and never overwritten. The administrator certificate is
+  # renewed before it expires.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
@@ -120,7 +122,7 @@ rules:
     resources: [secrets]
     resourceNames: [maille-admin]
     verbs: [patch]
-  # Whether a controller that is told to stop goes for good.
+  # Let a stopping controller distinguish a scale-down from a restart.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [maille-controller]
@@ -143,7 +145,7 @@ subjects:
     namespace: {{ .Release.Namespace }}
 {{- if .Values.openshift }}
 ---
-# The controllers and `helm test` have a user of their own, which OpenShift lets nobody choose without this.
+# The controllers and `helm test` run with a fixed UID, which OpenShift allows only with this SCC.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
@@ -161,7 +163,7 @@ subjects:
     name: system:serviceaccounts:{{ .Release.Namespace }}
 {{- if .Values.hostNetwork }}
 ---
-# Of OpenShift's own constraints no narrower one lets a pod into its node's network as a user that it has chosen.
+# No narrower built-in SCC allows both hostNetwork and a fixed UID.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:

@@ -6,7 +6,7 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
   annotations:
-    # By this `maille check` knows whether it is to look for an injector.
+    # Tells `maille check` whether to expect an injector.
     maille.dev/injector: {{ .Values.injector.enabled | quote }}
 data:
   controller.yaml: |

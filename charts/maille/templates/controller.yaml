@@ -9,7 +9,8 @@ metadata:
 spec:
   serviceName: maille-peers
   replicas: {{ .Values.replicas }}
-  # They found the cluster together. An upgrade still takes one at a time, when the one before is ready.
+  # The controllers must start together to bootstrap the cluster. An upgrade still replaces one at a
+  # time, and waits until each is ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -24,7 +25,7 @@ spec:
         {{- end }}
       annotations:
         maille.dev/inject: disabled
-        # So that a change of it reaches the pods.
+        # Restarts the pods when the configuration changes.
         maille.dev/configuration: {{ include "maille.configuration" . | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -33,11 +34,12 @@ spec:
       serviceAccountName: maille-controller
       {{- if .Values.hostNetwork }}
       hostNetwork: true
-      # They find each other by the names of the cluster's services there, too.
+      # The controllers need cluster DNS to find each other.
       dnsPolicy: ClusterFirstWithHostNet
       {{- end }}
       enableServiceLinks: false
-      # The pause of preStop. Then whoever goes for good leaves the members, whoever comes back hands leadership over, and streams end.
+      # Covers the preStop sleep and the shutdown: a controller leaves the cluster (on scale-down)
+      # or transfers leadership (on restart), and closes its streams.
       terminationGracePeriodSeconds: 35
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
@@ -100,7 +102,7 @@ spec:
             - --kubernetes
             - --secrets=/run/maille/secrets
             - --trust-domain={{ .Values.trustDomain }}
-            # Each by its own name, for an administrator asks them one by one.
+            # One endpoint per controller, because the CLI queries each one individually.
             - --endpoint=maille-controller-0.maille-peers.{{ include "maille.domain" . }}:4702
             {{- if ne (int .Values.replicas) 1 }}
             - --endpoint=maille-controller-1.maille-peers.{{ include "maille.domain" . }}:4702
@@ -133,7 +135,8 @@ spec:
               containerPort: 4704
             - name: webhook
               containerPort: 8443
-          # It ends by itself where it cannot go on. Without a quorum it lives: to start it again would help nobody.
+          # A controller exits by itself after a fatal error. It stays live without a quorum,
+          # because a restart would not help.
           livenessProbe:
             httpGet:
               path: /live
@@ -141,7 +144,8 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Ready once it is a member that votes; from then on it serves what is agreed on, with a leader or without.
+          # Ready once it is a voting member. From then on it serves the committed state, even
+          # without a leader.
           readinessProbe:
             httpGet:
               path: /serving
@@ -149,7 +153,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # For so long nodes may still lead the API server here, and it refuses a pod or a policy about which nobody answers.
+          # Nodes may route webhook requests here for a few more seconds, and the API server rejects
+          # a pod or a policy if its webhook request fails.
           lifecycle:
             preStop:
               sleep:
@@ -160,7 +165,7 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           {{- if or .Values.hostNetwork .Values.storage.existingClaim }}
           env:
-            # Whose name a controller has. In its node's network the host's name is another.
+            # The controller's name. With hostNetwork, the hostname differs from the pod's name.
             - name: POD_NAME
               valueFrom:
                 fieldRef:
@@ -193,7 +198,7 @@ spec:
             # 0440
             defaultMode: 288
         {{- end }}
-        # Keys, and the socket for whoever enters the pod: never on a disk.
+        # Holds the keys and the local admin socket, which must never be written to disk.
         - name: run
           emptyDir:
             medium: Memory
@@ -214,7 +219,7 @@ spec:
     whenDeleted: {{ .Values.storage.whenDeleted }}
     whenScaled: Retain
   volumeClaimTemplates:
-    # Kubernetes fills these two in, and Argo CD would take that for a difference for ever.
+    # Kubernetes fills in apiVersion and kind. Without them, Argo CD would report a permanent diff.
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:

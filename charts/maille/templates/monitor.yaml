@@ -18,7 +18,7 @@ spec:
       path: /metrics
       interval: {{ .Values.podMonitor.interval }}
 ---
-# Every pod with a sidecar is known by the port's name.
+# Selects every meshed pod by the name of the sidecar's metrics port.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

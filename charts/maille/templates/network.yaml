@@ -12,7 +12,8 @@ spec:
       {{- include "maille.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # Sidecars, administrators, the API server (it has no address that could be named here) and what reads metrics.
+    # Open to any source: sidecars, administrators, metrics scrapers, and the API server (whose
+    # address cannot be selected here).
     - ports:
         - port: xds
         - port: admin

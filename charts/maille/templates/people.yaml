@@ -1,4 +1,5 @@
-# Who may do what with `maille`: docs/access.md. Whoever has the cluster's own roles view, edit or admin has these by them.
+# RBAC roles for users of the `maille` CLI: see docs/guides/admin-access.md. maille-view,
+# maille-edit and maille-admin aggregate into the built-in view, edit and admin roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -41,7 +42,9 @@ rules:
       - trafficpolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
-# A workload leads a service to any address, as Endpoints do, which Kubernetes has taken out of edit for that (CVE-2021-25740): bind it yourself.
+# A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from
+# the edit role for that reason (CVE-2021-25740), so this role is not aggregated: bind it
+# explicitly.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -53,7 +56,8 @@ rules:
     resources: [workloads]
     verbs: [create, update, patch, delete, deletecollection]
 ---
-# A host with a join token has the identity of a service account: that is for who may give rights, too.
+# A join token gives a host the identity of a service account, so creating one is limited to users
+# who can also grant permissions.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -66,7 +70,8 @@ rules:
     resources: [tokens]
     verbs: [create]
 ---
-# The way to the controllers: a certificate that says who one is, and a port that the API server forwards. What one may do there is up to the other roles.
+# Lets a user connect to the controllers: request a client certificate and forward a port through
+# the API server. The other roles determine what the user can then do.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -1,5 +1,6 @@
 {{- if or (eq .Values.priorityClassName "system-cluster-critical") (eq .Values.priorityClassName "system-node-critical") }}
-# Outside of kube-system some clusters, GKE's among them, take pods of such a class only where a quota speaks of it.
+# Some clusters, such as GKE, admit pods of this priority class outside kube-system only if a
+# ResourceQuota covers the class.
 apiVersion: v1
 kind: ResourceQuota
 metadata:
@@ -9,7 +10,7 @@ metadata:
     {{- include "maille.labels" . | nindent 4 }}
 spec:
   hard:
-    # Five controllers, and those that are about to end.
+    # Five controllers, plus terminating pods.
     pods: 10
   scopeSelector:
     matchExpressions:

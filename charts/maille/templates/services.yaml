@@ -1,4 +1,4 @@
-# Controllers find each other by name, ready or not.
+# For peer discovery: resolves every controller, including those that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,7 +15,7 @@ spec:
     - name: peers
       port: 4701
 ---
-# Sidecars and administrators: every address is a controller that serves.
+# For sidecars and administrators: resolves only the controllers that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -33,7 +33,7 @@ spec:
     - name: admin
       port: 4702
 ---
-# The API server.
+# For the API server's webhook requests.
 apiVersion: v1
 kind: Service
 metadata:
@@ -50,7 +50,8 @@ spec:
       targetPort: webhook
 {{- if ne .Values.hosts.service "none" }}
 ---
-# Sidecars of hosts outside of the cluster. Who has neither a certificate nor a token gets nothing here but the mesh's roots.
+# For sidecars on hosts outside the cluster. A client without a certificate or a token can only
+# fetch the mesh's root certificates.
 apiVersion: v1
 kind: Service
 metadata:

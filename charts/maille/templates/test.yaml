@@ -1,4 +1,4 @@
-# `helm test`: what `maille check` says from inside the cluster.
+# `helm test` runs `maille check` inside the cluster.
 apiVersion: v1
 kind: Pod
 metadata:

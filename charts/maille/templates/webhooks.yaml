@@ -1,5 +1,5 @@
 {{- if .Values.injector.enabled }}
-# Without caBundle: the controller that leads writes it, and changes it with the mesh's authority.
+# caBundle is omitted: the leader sets it, and updates it when the mesh's root CA changes.
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -7,10 +7,11 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
   annotations:
-    # AKS would write into the selectors, and the next upgrade by Helm 4 or Argo CD fail for that.
+    # Stops AKS from modifying the selectors, which would fail the next Helm 4 or Argo CD upgrade.
     admissions.enforcer/disabled: "true"
 webhooks:
-  # Whoever is to be in the mesh waits for a controller, so that no pod starts outside of it.
+  # By default, a pod that needs a sidecar is rejected while no controller responds, so that it
+  # never starts outside the mesh.
   - name: namespace.inject.maille.dev
     {{- include "maille.injection" . | nindent 4 }}
     failurePolicy: {{ .Values.injector.failurePolicy }}
@@ -39,7 +40,8 @@ webhooks:
           !(
           {{- include "maille.impossible" . | nindent 10 }}
           )
-  # Whoever asks for a sidecar and can have none is told so by a controller, and waits for none.
+  # A pod that requests a sidecar but cannot have one gets a warning. It is admitted even if no
+  # controller responds.
   - name: namespace.refrain.maille.dev
     {{- include "maille.injection" . | nindent 4 }}
     failurePolicy: Ignore
@@ -73,10 +75,10 @@ metadata:
   labels:
     {{- include "maille.labels" . | nindent 4 }}
   annotations:
-    # AKS would write into the selectors, and the next upgrade by Helm 4 or Argo CD fail for that.
+    # Stops AKS from modifying the selectors, which would fail the next Helm 4 or Argo CD upgrade.
     admissions.enforcer/disabled: "true"
 webhooks:
-  # What only the mesh reads has to be readable.
+  # Only Maille reads these kinds, so they must always pass its validation.
   - name: kinds.validate.maille.dev
     {{- include "maille.validation" . | nindent 4 }}
     failurePolicy: Fail
@@ -85,18 +87,21 @@ webhooks:
         apiVersions: ["*"]
         operations: [CREATE, UPDATE]
         resources: ["*"]
-  # Routes are others' affair, too: where no controller answers, they are taken as they are.
+  # Other controllers also use routes, so routes are admitted without validation if no controller
+  # responds.
   - name: routes.validate.maille.dev
     {{- include "maille.validation" . | nindent 4 }}
     failurePolicy: Ignore
     rules:
-      # Those that a controller reads. What is written as another one comes as one of them, where the cluster has it.
+      # The versions that the controller reads. The API server converts other versions to one of
+      # these, if the cluster serves it.
       - apiGroups: [gateway.networking.k8s.io]
         apiVersions: [v1, v1beta1, v1alpha3, v1alpha2]
         operations: [CREATE, UPDATE]
         resources: [httproutes, grpcroutes, tlsroutes, tcproutes]
   {{- if .Values.injector.enabled }}
-  # What a namespace says of its pods' sidecars. Where no controller answers it is taken, and its pods are refused for it.
+  # Validates a namespace's sidecar settings. If no controller responds, invalid settings are
+  # admitted, and the namespace's pods are rejected later.
   - name: namespaces.validate.maille.dev
     {{- include "maille.validation" . | nindent 4 }}
     failurePolicy: Ignore
