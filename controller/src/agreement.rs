@@ -16,7 +16,7 @@ use crate::model::{Applied, Command, IssuanceRecord, Proposal, Refusal, RefusalC
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AgreementError {
     /// It may or may not have happened. The same `(client, sequence)` can be proposed again.
-    #[error("{0}; the write may have happened or not")]
+    #[error("{0}; the write may or may not have been committed")]
     Unknown(String),
     /// It did not happen: there is no leader, no quorum, no room.
     #[error("{0}")]

@@ -88,16 +88,16 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(15);
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
     /// The disk.
-    #[error("the store cannot be used")]
+    #[error("cannot use the store")]
     Store(#[from] StoreError),
     /// A runtime or a port.
     #[error("cannot {0}")]
     Io(&'static str, #[source] std::io::Error),
     /// Settings that do not fit together.
-    #[error("raft's settings are wrong: {0}")]
+    #[error("invalid Raft settings: {0}")]
     Settings(String),
     /// openraft refused what it found.
-    #[error("raft cannot start: {0}")]
+    #[error("cannot start Raft: {0}")]
     Engine(String),
     /// The cluster refused this controller.
     #[error("{0}")]
@@ -161,7 +161,7 @@ impl Raft {
             .thread_name("raft")
             .enable_all()
             .build()
-            .map_err(|e| RaftError::Io("start raft's threads", e))?;
+            .map_err(|e| RaftError::Io("start the Raft threads", e))?;
         let (proposals, queue) = mpsc::channel(WAITING);
         let raft = Self(Arc::new(Inner {
             settings,
@@ -179,7 +179,7 @@ impl Raft {
             queue: Mutex::new(Some(queue)),
             leases: OnceLock::new(),
             clients: OnceLock::new(),
-            waiting_for: watch::Sender::new("the store".into()),
+            waiting_for: watch::Sender::new("the store to open".into()),
             learns: watch::Sender::new(true),
             held: Held::default(),
             removing: tokio::sync::Mutex::default(),
@@ -213,7 +213,7 @@ impl Raft {
                 () = stopping.cancelled() => {}
                 served = service.serve_with_incoming(connections) => {
                     if let Err(error) = served {
-                        tracing::error!(%error, "the peer server ended");
+                        tracing::error!(%error, "the peer server failed");
                     }
                 }
             }
@@ -237,14 +237,14 @@ impl Raft {
     /// Who takes renewals of leases while this controller leads. Only the first call counts.
     pub fn take_leases(&self, sink: Arc<dyn LeaseSink>) {
         if self.0.leases.set(sink).is_err() {
-            tracing::warn!("somebody takes leases already");
+            tracing::warn!("a lease handler is already registered");
         }
     }
 
     /// Who names this controller's xDS clients to others. Only the first call counts.
     pub fn name_clients(&self, source: Arc<dyn RosterSource>) {
         if self.0.clients.set(source).is_err() {
-            tracing::warn!("somebody names the clients already");
+            tracing::warn!("a source of xDS clients is already registered");
         }
     }
 
@@ -277,7 +277,7 @@ impl Raft {
         };
         let Some(core) = core else { return };
         if let Err(error) = core.engine.wait_for_recovery(None).await {
-            tracing::warn!(%error, "raft ended before it was ready");
+            tracing::warn!(%error, "Raft stopped before it was ready");
         }
     }
 
@@ -289,7 +289,7 @@ impl Raft {
         self.core().ok_or_else(|| {
             let waiting = self.0.waiting_for.borrow().clone();
             AgreementError::Unavailable(format!(
-                "this controller is in no cluster yet; it waits for {waiting}"
+                "this controller is not a cluster member yet; it is waiting for {waiting}"
             ))
         })
     }
@@ -314,7 +314,9 @@ impl Raft {
         };
         leader.ok_or_else(|| {
             let text =
-                "there is no leader: too few controllers reach each other; see `maille members`, and docs/recovery.md where most have lost their disks";
+                "there is no leader: too few controllers can reach each other; check `maille \
+                 members`. If a majority have lost their disks, see \
+                 docs/guides/backup-and-restore.md";
             AgreementError::Unavailable(text.into())
         })
     }
@@ -337,8 +339,8 @@ impl Raft {
             // Where the disk is full it may wait for an answer of the log's, which comes once that is closed.
             match tokio::time::timeout(STOP_LIMIT, core.engine.shutdown()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "raft did not stop cleanly"),
-                Err(_) => tracing::warn!("raft did not stop in time"),
+                Ok(Err(error)) => tracing::warn!(%error, "Raft did not stop cleanly"),
+                Err(_) => tracing::warn!("Raft did not stop in time"),
             }
         };
         tokio::join!(self.0.stage.stop(), engine);

@@ -55,7 +55,7 @@ pub(super) async fn run(raft: Raft, core: Arc<Core>) {
                 (ROUND, !has_moved && !forgot)
             }
             Err(error) => {
-                tracing::debug!(%error, next, "the issuance log is not looked after for a while");
+                tracing::debug!(%error, next, "issuance log maintenance failed; retrying later");
                 (PAUSE, false)
             }
         };
@@ -105,7 +105,9 @@ impl Raft {
         };
         if !is_late(next) && !std::mem::replace(is_told, true) {
             tracing::warn!(
-                "the disk has no room for all certificates that `keepIssuance` asks for: the oldest leave the issuance log earlier. A larger disk keeps more"
+                "not enough disk space to retain certificate records for `keepIssuance`; the \
+                 oldest records are removed from the issuance log early. Use a larger disk to \
+                 retain more"
             );
         }
         let oldest = records(core, 0, STEP).await?;
@@ -134,7 +136,7 @@ impl Raft {
             tracing::info!(
                 ?missing,
                 reached,
-                "fetched records of the issuance log from another controller"
+                "fetched issuance log records from another controller"
             );
         }
         core.stores
@@ -179,7 +181,7 @@ impl Raft {
     ) -> Result<Vec<IssuanceRecord>, Status> {
         let called = self.within(|| core.call(node));
         let (mut client, envelope) =
-            called.ok_or_else(|| Status::not_found("it is no member any more"))?;
+            called.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
         let request = proto::IssuedHereRequest {
             envelope: Some(envelope),
             from,

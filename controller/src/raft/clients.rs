@@ -155,10 +155,10 @@ impl Raft {
 }
 
 fn gone() -> Status {
-    Status::unavailable("it is no member any more")
+    Status::unavailable("the controller is no longer a member")
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "`map_err` gives it away")]
 fn unreadable(error: prost::DecodeError) -> Status {
-    Status::internal(format!("its answer cannot be read: {error}"))
+    Status::internal(format!("cannot decode the controller's response: {error}"))
 }

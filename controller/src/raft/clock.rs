@@ -58,7 +58,7 @@ impl Clock {
         if own.abs_diff(time) > LEAP {
             tracing::error!(
                 seconds_off = own.abs_diff(time) / 1000,
-                "this controller's clock is not at the others' time, which what it writes carries; let a time service set it"
+                "this controller's clock differs from the other controllers' clocks, so its writes are stamped with their time; synchronize it, for example with NTP"
             );
         }
         self.heard = Some((Instant::now(), time));

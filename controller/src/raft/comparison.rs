@@ -72,7 +72,9 @@ impl Comparison {
             tracing::error!(
                 entry = own.entry,
                 leader = leader.name,
-                "this controller and the leader have made different states of one log, and may tell their clients different things; see docs/recovery.md"
+                "this controller's state has diverged from the leader's at the same log index, so \
+                 their clients may receive different configuration; see \
+                 docs/guides/backup-and-restore.md"
             );
         }
     }

@@ -22,7 +22,7 @@ use crate::store::log::Vote;
 /// How long a voter may take: it looks at its own vote.
 const LIMIT: Duration = Duration::from_secs(1);
 /// What is said where a leader is left without a majority.
-pub(super) const NO_MAJORITY: &str = "too few controllers answer the one that leads; see `maille members`, and docs/recovery.md where most have lost their disks";
+pub(super) const NO_MAJORITY: &str = "the leader cannot reach a quorum of controllers; check `maille members`. If a majority have lost their disks, see docs/guides/backup-and-restore.md";
 
 impl Raft {
     /// Returns once a majority of the voters has said, after the call, that it has voted for nobody later than `vote`. What had been committed under
@@ -93,7 +93,7 @@ impl Raft {
         match in_time(LIMIT, client.confirm(request)).await {
             Ok(answer) => Some(answer),
             Err(status) => {
-                tracing::debug!(node, %status, "does not confirm");
+                tracing::debug!(node, %status, "a peer did not confirm leadership");
                 None
             }
         }

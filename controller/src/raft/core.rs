@@ -104,7 +104,7 @@ impl Stores {
             .and_then(|snapshot| snapshot.header().position);
         if purged > covered.map_or(0, |covered| covered.index) {
             let what = format!(
-                "the log begins after entry {purged}, and no readable snapshot reaches that far"
+                "the log starts after entry {purged}, but no readable snapshot covers the entries up to it"
             );
             return Err(StoreError::damaged(&path.join("snapshots"), what));
         }

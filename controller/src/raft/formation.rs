@@ -46,7 +46,7 @@ impl Raft {
                 let text = full_text(&error);
                 tracing::error!(
                     error = text,
-                    "this controller cannot take part in the cluster"
+                    "this controller cannot participate in the cluster"
                 );
                 self.0.waiting_for.send_replace(text.clone());
                 (self.0.settings.on_failure.0)(&crate::store::StoreError::Refused(text));
@@ -81,7 +81,7 @@ impl Raft {
                     .find(|(_, peer)| peer.directory == own)
                     .map(|(id, _)| *id);
                 let node = node.ok_or_else(|| {
-                    RaftError::Refused("this controller is not among the founders".into())
+                    RaftError::Refused("this controller is not one of the bootstrap members".into())
                 })?;
                 let core = self.start_core(stores, node, Some(members)).await?;
                 self.remember(node)?;
@@ -158,7 +158,7 @@ impl Raft {
         if let Some(members) = found {
             let founded = core.engine.initialize(members).await;
             founded.map_err(|error| RaftError::Engine(error.to_string()))?;
-            tracing::info!(node, "founded the cluster");
+            tracing::info!(node, "bootstrapped the cluster");
         }
         self.0.core.send_replace(Some(core.clone()));
         self.0.waiting_for.send_replace(String::new());
@@ -213,7 +213,7 @@ impl Raft {
             };
             if let Some(fatal) = stopped {
                 if !stopping.is_cancelled() {
-                    let text = format!("raft has stopped: {fatal}");
+                    let text = format!("Raft has stopped: {fatal}");
                     (self.0.settings.on_failure.0)(&crate::store::StoreError::Refused(text));
                 }
                 stopping.cancelled().await;
@@ -296,7 +296,7 @@ impl Raft {
             max_level: *LEVELS.end(),
         };
         self.0.waiting_for.send_replace(
-            "a leader that takes it in; where there is none for long, see docs/recovery.md".into(),
+            "a leader to accept the join request; if there is no leader for a long time, see docs/guides/backup-and-restore.md".into(),
         );
         loop {
             for address in settings
@@ -330,11 +330,11 @@ impl Raft {
                 | Code::AlreadyExists
                 | Code::PermissionDenied
                 | Code::FailedPrecondition => Err(RaftError::Refused(format!(
-                    "the cluster refused this controller: {}",
+                    "the cluster rejected this controller: {}",
                     status.message()
                 ))),
                 _ => {
-                    tracing::info!(address, %status, "cannot join here yet");
+                    tracing::info!(address, %status, "cannot join through this peer yet");
                     Ok(None)
                 }
             },
@@ -376,7 +376,7 @@ pub(super) async fn say_hello(
     match in_time(limit, client.hello(request)).await {
         Ok(answer) => Some(answer),
         Err(status) => {
-            tracing::debug!(address, %status, "no answer to hello");
+            tracing::debug!(address, %status, "a peer did not respond to discovery");
             None
         }
     }

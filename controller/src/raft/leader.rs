@@ -76,7 +76,7 @@ pub(super) async fn run(raft: Raft, core: Arc<Core>) {
             done = round => done,
         };
         if let Err(error) = done {
-            tracing::debug!(%error, "a round of duties was cut short; the next one goes on");
+            tracing::debug!(%error, "periodic cluster maintenance failed; retrying in the next round");
         }
     }
 }
@@ -110,7 +110,7 @@ impl Raft {
         let applied = self.propose(self.internal(Command::PutMember(own))).await?;
         if let Some(refusal) = applied.refusal {
             tracing::error!(
-                "this controller cannot be described in the cluster: {}",
+                "cannot write this controller's member record: {}",
                 refusal.message
             );
         }
@@ -183,7 +183,11 @@ impl Raft {
                 continue;
             }
             change_membership(core, ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await?;
-            tracing::info!(node = id, name = self.name_of(id), "a controller votes now");
+            tracing::info!(
+                node = id,
+                name = self.name_of(id),
+                "promoted a controller to voter"
+            );
             return Ok(());
         }
         Ok(())

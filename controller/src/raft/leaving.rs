@@ -42,7 +42,7 @@ impl Raft {
             let failure = match tried {
                 Ok(Ok(())) => break,
                 Ok(Err(failure)) => failure,
-                Err(_) => AgreementError::Unknown("no quorum agreed in time".into()).into(),
+                Err(_) => AgreementError::Unknown("timed out waiting for a quorum".into()).into(),
             };
             if Instant::now() + AGAIN >= deadline {
                 return Err(failure);
@@ -60,7 +60,7 @@ impl Raft {
             let heirs =
                 members.filter(|one| one.is_voter && one.is_reachable && stays(&one.member.name));
             let heir = heirs.min_by_key(|one| one.lag).ok_or_else(|| {
-                MembersError::Refused("no voter that stays can be reached".into())
+                MembersError::Refused("none of the remaining voters is reachable".into())
             })?;
             self.transfer_leadership(Some(&heir.member.name)).await?;
         }
@@ -71,7 +71,7 @@ impl Raft {
         if let Err(error) = self.0.directory.leave() {
             tracing::error!(
                 error = error.full_text(),
-                "the data directory cannot be marked as left; empty it before a controller starts on it again"
+                "cannot mark the data directory as removed from the cluster; empty it before you start a controller on it again"
             );
         }
     }
@@ -83,7 +83,7 @@ impl Raft {
         let doubts = settings.peers_are_members && is_member && silence(core) >= DOUBT_AFTER;
         if doubts && self.is_removed(core).await {
             self.abandon_directory();
-            let text = "the others have removed this controller; started again, it joins them anew";
+            let text = "this controller was removed from the cluster; restart it to rejoin as a new member";
             (settings.on_failure.0)(&StoreError::Refused(text.into()));
         }
     }

@@ -57,8 +57,9 @@ impl Raft {
             return Ok(());
         };
         Err(RaftError::Refused(format!(
-            "the cluster was recovered without this controller's disk: {} at {} goes on without it. What {} holds is not in the mesh any more; move it away, and this \
-             controller can join anew (docs/recovery.md)",
+            "the cluster was recovered without this controller's data directory: {} at {} belongs \
+             to the recovered cluster. The data in {} is no longer part of the mesh; move it away, \
+             then join this controller again (see docs/guides/backup-and-restore.md)",
             later.name,
             later.peer_address,
             self.0.directory.path().display()
@@ -80,8 +81,10 @@ impl Raft {
             return Ok(());
         };
         Err(RaftError::Refused(format!(
-            "{} is an older copy of this controller's disk: it ends at entry {}, without entry {held} that {} at {} knows this controller to have held. The others count on \
-             what is missing. Move it away, remove this member (`maille members remove`), and let it join anew (docs/recovery.md)",
+            "{} is an older copy of this controller's data: its log ends at entry {} and lacks \
+             entry {held}, which {} at {} knows that this controller stored. The cluster relies on \
+             the missing entries. Move the directory away, remove this member (`maille members \
+             remove`), and join it again (see docs/guides/backup-and-restore.md)",
             self.0.directory.path().display(),
             last.index,
             other.name,
@@ -97,8 +100,9 @@ impl Raft {
             missing.told = Some(Instant::now());
             tracing::warn!(
                 seconds = silent.as_secs(),
-                "there is no leader: too few controllers reach each other. Nothing can be written and no certificate issued. Start the others; where most of them have \
-                 lost their disks for good, see docs/recovery.md"
+                "there is no leader: too few controllers can reach each other. Writes and \
+                 certificate issuance are unavailable. Start the other controllers. If a majority \
+                 have permanently lost their disks, see docs/guides/backup-and-restore.md"
             );
         }
         let misses = match core.engine.is_leader() {

@@ -170,7 +170,7 @@ impl RaftLogStorage<Types> for LogStore {
                 .and_then(|snapshot| snapshot.header().position);
             if covered.is_none_or(|covered| covered.index < upto.index) {
                 let text = format!(
-                    "the log may not be purged up to {}: no verified snapshot covers it",
+                    "cannot purge the log up to entry {}: no verified snapshot covers it",
                     upto.index
                 );
                 return Err(io::Error::other(text));
@@ -191,7 +191,7 @@ fn answer() -> (Done, oneshot::Receiver<Result<(), StoreError>>) {
 async fn wait(result: oneshot::Receiver<Result<(), StoreError>>) -> io::Result<()> {
     match result.await {
         Ok(outcome) => outcome.map_err(io::Error::from),
-        Err(_) => Err(io::Error::other("the log's writer has ended")),
+        Err(_) => Err(io::Error::other("the log writer has stopped")),
     }
 }
 

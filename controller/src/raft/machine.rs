@@ -183,12 +183,12 @@ impl RaftStateMachine<Types> for Machine {
                 SnapshotData::Published(file) => snapshots.adopt(file)?,
                 SnapshotData::Received(received) => snapshots.publish(received)?,
                 SnapshotData::PutOff => {
-                    return Err(io::Error::other("there is no snapshot to take in"));
+                    return Err(io::Error::other("there is no snapshot to install"));
                 }
             };
             if file.header().cluster != cluster {
                 let text = format!(
-                    "the snapshot {} belongs to cluster {}, this controller to {cluster}",
+                    "the snapshot {} belongs to cluster {}, but this controller belongs to {cluster}",
                     file.path().display(),
                     file.header().cluster
                 );
@@ -211,7 +211,7 @@ impl RaftStateMachine<Types> for Machine {
         self.published.send_replace(Arc::new(self.state.clone()));
         if is_from_a_peer {
             let entry = self.state.log_index();
-            tracing::info!(entry, "installed a peer's snapshot");
+            tracing::info!(entry, "installed a snapshot from a peer");
         }
         Ok(())
     }

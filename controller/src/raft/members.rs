@@ -36,13 +36,13 @@ const STOP_HAND_OVER_LIMIT: Duration = Duration::from_secs(2);
 pub(super) const HEIR_HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 /// What a controller answers that led until now.
-const DEPOSED: &str = "this controller does not lead any more; try again";
+const DEPOSED: &str = "this controller is no longer the leader; try again";
 
 /// A change of the members was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembersError {
     /// Nobody has this id or name.
-    #[error("there is no member {name}; there are {known}")]
+    #[error("there is no member {name}; current members: {known}")]
     NotFound {
         /// What was asked for.
         name: String,
@@ -83,7 +83,7 @@ impl Raft {
         match led {
             Ok(Ok(now)) => Ok(self.name_of(now.leader.unwrap_or(before))),
             _ => Err(MembersError::Refused(
-                "leadership was not taken over in time; see `maille members`".into(),
+                "the leadership transfer timed out; see `maille members`".into(),
             )),
         }
     }
@@ -123,7 +123,7 @@ impl Raft {
         }
         let Some((mut client, envelope)) = self.within(|| core.call(leader)) else {
             return Err(MembersError::Refused(
-                "the leader is no member any more; try again".into(),
+                "the leader is no longer a member; try again".into(),
             ));
         };
         let request = proto::RaftMessage {
@@ -136,7 +136,7 @@ impl Raft {
                 Err(MembersError::Refused(status.message().to_owned()))
             }
             Err(status) => Err(AgreementError::Unknown(format!(
-                "the leader did not answer: {}",
+                "the request to the leader failed: {}",
                 status.message()
             ))
             .into()),
@@ -167,10 +167,13 @@ impl Raft {
         let to = match to {
             Some(to) => to,
             None => furthest(core, &voters)
-                .ok_or_else(|| MembersError::Refused("no other voter can be reached".into()))?,
+                .ok_or_else(|| MembersError::Refused("no other voter is reachable".into()))?,
         };
         if !voters.contains(&to) {
-            let text = format!("{} does not vote, so it cannot lead", self.name_of(to));
+            let text = format!(
+                "{} is not a voter, so it cannot become the leader",
+                self.name_of(to)
+            );
             return Err(MembersError::Refused(text));
         }
         // It has come to lead since it was asked for. openraft would have it write nothing any more, and wait for itself.
@@ -179,7 +182,10 @@ impl Raft {
         }
         // Nobody would lead until the others have elected one of them.
         if !answered_within(&core.metrics(), to, HEIR_HEARD_WITHIN) {
-            let text = format!("{} does not answer, so it cannot lead", self.name_of(to));
+            let text = format!(
+                "{} is unreachable, so it cannot become the leader",
+                self.name_of(to)
+            );
             return Err(MembersError::Refused(text));
         }
         let asked = core.engine.trigger().transfer_leader(to).await;
@@ -197,7 +203,9 @@ impl Raft {
         let reachable = self.present(core, &rest).await;
         if reachable * 2 <= rest.len() {
             let text = format!(
-                "removing {} would leave {} voters of which {reachable} answer, which is no quorum; bring others back or join new ones first",
+                "cannot remove {}: the remaining voters would have no quorum (voters: {}, \
+                 reachable: {reachable}); restart the unreachable controllers or join new ones \
+                 first",
                 self.name_of(node),
                 rest.len()
             );
@@ -239,7 +247,7 @@ impl Raft {
             if Instant::now() >= deadline {
                 let behind: Vec<_> = behind.iter().map(|one| self.name_of(one.id)).collect();
                 let text = format!(
-                    "without {} all writes would wait until {} has caught up; try again once `maille members` shows no lag there",
+                    "removing {} would block all writes until {} has caught up; try again once `maille members` shows no lag for it",
                     self.name_of(node),
                     behind.join(" or ")
                 );
@@ -256,7 +264,7 @@ impl Raft {
             return;
         }
         if let Err(error) = self.begin_hand_over(&core, None).await {
-            tracing::info!(%error, "stopping without handing leadership over");
+            tracing::info!(%error, "shutting down without transferring leadership");
             return;
         }
         let mut leadership = self.leadership();
@@ -265,7 +273,9 @@ impl Raft {
             .await
             .is_err()
         {
-            tracing::warn!("leadership was not taken over in time; the others elect a leader");
+            tracing::warn!(
+                "the leadership transfer timed out; the other controllers will elect a leader"
+            );
         }
     }
 
@@ -320,7 +330,9 @@ impl Raft {
         let described = described.map_err(|error| Status::unavailable(error.to_string()))?;
         if let Some(refusal) = described.refusal {
             return Err(match self.described_as(&join.directory) {
-                Some(_) => Status::unavailable("an earlier call of its own came through meanwhile"),
+                Some(_) => Status::unavailable(
+                    "an earlier join request of this controller has succeeded in the meantime",
+                ),
                 None => Status::already_exists(refusal.message),
             });
         }
@@ -334,7 +346,7 @@ impl Raft {
         tracing::info!(
             node,
             name = join.name,
-            "took a controller in; it votes once it has caught up"
+            "added a controller as a learner; it becomes a voter once it has caught up"
         );
         Ok(proto::join_response::Answer::Joined(proto::Joined { node }))
     }
@@ -387,7 +399,7 @@ impl Raft {
         let level = self.0.state.borrow().mesh().level();
         if !(join.min_level..=join.max_level).contains(&level) {
             return Err(Status::failed_precondition(format!(
-                "the cluster is at feature level {level}, this controller's version {} knows {} to {}; install the cluster's version",
+                "the cluster is at feature level {level}, but this controller's version {} supports levels {} to {}; install the version that the cluster runs",
                 join.version, join.min_level, join.max_level
             )));
         }
@@ -476,7 +488,9 @@ pub(super) async fn change_membership(
         let error = match tokio::time::timeout_at(deadline, changing).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => error,
-            Err(_) => return Err(AgreementError::Unknown("no quorum agreed in time".into()).into()),
+            Err(_) => {
+                return Err(AgreementError::Unknown("timed out waiting for a quorum".into()).into());
+            }
         };
         let is_busy = matches!(
             error.api_error(),
@@ -487,7 +501,7 @@ pub(super) async fn change_membership(
         if !is_busy || Instant::now() + pause >= deadline {
             let text = match error.api_error() {
                 Some(ClientWriteError::ForwardToLeader(_)) => DEPOSED.to_owned(),
-                _ if is_busy => "an earlier change of the members is not agreed on yet; `maille members` shows who is missing".to_owned(),
+                _ if is_busy => "an earlier membership change is not committed yet; run `maille members` to see which members are unreachable".to_owned(),
                 _ => error.to_string(),
             };
             return Err(MembersError::Refused(text));

@@ -29,7 +29,7 @@ impl Raft {
         let settings = &self.0.settings;
         if !settings.peers_are_members {
             return Err(Status::permission_denied(
-                "it shows no controller token; make one with `maille token create --controller`",
+                "the join request has no controller token; create one with `maille token create --controller`",
             ));
         }
         let is_named = settings.peers.contains(&join.peer_address)
@@ -37,7 +37,7 @@ impl Raft {
         if !is_named {
             // Perhaps not yet: a new configuration reaches one controller after the other.
             return Err(Status::unavailable(format!(
-                "the leader's configuration does not name {} among its peers",
+                "the leader's configuration does not list {} among its peers",
                 join.peer_address
             )));
         }
@@ -47,7 +47,7 @@ impl Raft {
         let members = self.members();
         if members.iter().any(|one| one.id == lost && one.is_reachable) {
             return Err(Status::unavailable(format!(
-                "the member that is called {} still answers",
+                "the existing member named {} is still reachable",
                 join.name
             )));
         }
@@ -55,7 +55,7 @@ impl Raft {
         removed.map_err(|error| Status::unavailable(error.to_string()))?;
         tracing::warn!(
             name = join.name,
-            "a controller has come back without its data; what it was is no member any more"
+            "a controller returned without its data; removed its previous membership"
         );
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Raft {
                 self.remove(core, id).await?;
                 tracing::info!(
                     name,
-                    "a controller that is named no more is no member any more"
+                    "removed a member that is no longer in the configured peers"
                 );
             }
         }

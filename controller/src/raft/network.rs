@@ -118,7 +118,7 @@ impl Connections {
 
     fn connect(&self, address: &str) -> Result<Channel, String> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|e| format!("`{address}` is no address: {e}"))?;
+            .map_err(|e| format!("`{address}` is not a valid address: {e}"))?;
         let endpoint = endpoint
             .tcp_nodelay(true)
             .http2_keep_alive_interval(PROBE_EVERY)
@@ -139,7 +139,7 @@ pub(super) async fn in_time<T>(
     match tokio::time::timeout(limit, call).await {
         Ok(answer) => answer.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "no answer within {limit:?}"
+            "no response within {limit:?}"
         ))),
     }
 }
@@ -244,7 +244,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         match answers.next().await {
             Some(answer) => Ok(answer?.into()),
             None => Err(RPCError::Network(NetworkError::from_string(
-                "the peer closed the stream without an answer",
+                "the peer closed the stream without a response",
             ))),
         }
     }
@@ -320,7 +320,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let SnapshotData::Published(file) = snapshot.snapshot else {
-            let text = "a snapshot that is not verified is not sent";
+            let text = "cannot send an unverified snapshot";
             return Err(StreamingError::Network(NetworkError::from_string(text)));
         };
         let first = proto::SnapshotPart {
@@ -386,7 +386,7 @@ pub(super) fn pieces(
             Ok(Err(error)) => {
                 tracing::error!(
                     error = error.full_text(),
-                    "cannot read a snapshot to send it"
+                    "cannot read a snapshot to send to a peer"
                 );
                 return None;
             }

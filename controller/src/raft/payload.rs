@@ -21,20 +21,20 @@ const FORMAT: u8 = 1;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PayloadError {
     #[error(
-        "a log entry has kind {0}, which this version does not know; install one at least as new as the cluster's newest"
+        "a log entry has kind {0}, which this version does not support; upgrade this controller to at least the newest version in the cluster"
     )]
     Kind(u8),
     #[error(
-        "a log entry has batch format {0}, which this version does not know; install one at least as new as the cluster's newest"
+        "a log entry has batch format {0}, which this version does not support; upgrade this controller to at least the newest version in the cluster"
     )]
     Format(u8),
-    #[error("a log entry is cut short")]
+    #[error("a log entry is truncated")]
     Short,
-    #[error("a membership cannot be read")]
+    #[error("cannot decode a membership entry")]
     Membership(#[from] prost::DecodeError),
-    #[error("a membership is inconsistent: {0}")]
+    #[error("a membership entry is inconsistent: {0}")]
     Inconsistent(String),
-    #[error("a proposal cannot be read")]
+    #[error("cannot decode a proposal")]
     Proposal(#[from] DecodeError),
 }
 

@@ -120,13 +120,17 @@ impl Raft {
         let sent = tokio::time::timeout_at(deadline, self.0.proposals.send(waiting)).await;
         match sent {
             Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(Refused::Unavailable("this controller is stopping".into())),
+            Ok(Err(_)) => {
+                return Err(Refused::Unavailable(
+                    "this controller is shutting down".into(),
+                ));
+            }
             Err(_) => return Err(Refused::Unavailable("the leader is overloaded".into())),
         }
         match tokio::time::timeout_at(deadline, answered).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(Refused::Unknown("this controller is stopping".into())),
-            Err(_) => Err(Refused::Unknown("no quorum answered in time".into())),
+            Ok(Err(_)) => Err(Refused::Unknown("this controller is shutting down".into())),
+            Err(_) => Err(Refused::Unknown("timed out waiting for a quorum".into())),
         }
     }
 
@@ -156,7 +160,7 @@ impl Raft {
                 Applied::decode(applied).map_err(|error| Refused::Unknown(error.to_string()))
             }
             Some(proto::forward_response::Answer::NotLeader(_)) => Err(Refused::NotLeader),
-            None => Err(Refused::Unknown("the leader's answer is empty".into())),
+            None => Err(Refused::Unknown("the leader's response is empty".into())),
         }
     }
 }
@@ -167,7 +171,10 @@ fn forward_failure(status: &tonic::Status) -> Refused {
         tonic::Code::ResourceExhausted | tonic::Code::FailedPrecondition => {
             Refused::Unavailable(status.message().to_owned())
         }
-        _ => Refused::Unknown(format!("the leader did not answer: {}", status.message())),
+        _ => Refused::Unknown(format!(
+            "the request to the leader failed: {}",
+            status.message()
+        )),
     }
 }
 
@@ -193,7 +200,7 @@ pub(super) async fn run(
             first = queue.recv(), if in_flight.len() < IN_FLIGHT => {
                 let Some(first) = first else { break };
                 let Some(now) = clock.now(&raft, &core).await else {
-                    let text = "the cluster is new, and too few controllers say what time it is; nothing was written";
+                    let text = "the cluster is new, and too few controllers have reported their clocks; nothing was written";
                     answer_all(vec![first.answer], &Refused::Unavailable(text.into()));
                     continue;
                 };
@@ -207,7 +214,7 @@ pub(super) async fn run(
     // What is agreed on soon is answered; who waits for more hears that this controller is stopping.
     let answered = async { while in_flight.next().await.is_some() {} };
     if tokio::time::timeout(LAST_ANSWERS, answered).await.is_err() {
-        tracing::info!("stopping with writes whose outcome is not known here");
+        tracing::info!("shutting down with writes in flight; their outcome is unknown");
     }
 }
 
@@ -248,7 +255,7 @@ impl Batch {
         let encoded = proposal.encode();
         if encoded.len() > LARGEST_PROPOSAL {
             let text = format!(
-                "the write has {} bytes, at most {LARGEST_PROPOSAL} go in one; split it",
+                "the write has {} bytes, but the limit is {LARGEST_PROPOSAL}; split it",
                 encoded.len()
             );
             drop(answer.send(Err(Refused::Unavailable(text))));
@@ -285,7 +292,7 @@ impl Batcher {
         Some(Box::pin(async move {
             // Longer nobody waits. A leader without a quorum has to go on, and to refuse what has come since: kept, it would be written whenever there is one.
             let Ok(written) = tokio::time::timeout(WRITE_LIMIT, written).await else {
-                let text = "no quorum answered in time";
+                let text = "timed out waiting for a quorum";
                 return answer_all(answers, &Refused::Unknown(text.into()));
             };
             match written {
@@ -300,7 +307,7 @@ impl Batcher {
                 Ok(Err(error)) => answer_all(answers, &Refused::Unknown(error.to_string())),
                 Err(_) => answer_all(
                     answers,
-                    &Refused::Unknown("this controller is stopping".into()),
+                    &Refused::Unknown("this controller is shutting down".into()),
                 ),
             }
         }))
@@ -311,8 +318,9 @@ impl Batcher {
             self.room_until = Instant::now() + ROOM_FOR;
             self.room = match self.space.room() {
                 Ok(room) if !room.is_enough() => Err(format!(
-                    "the leader's disk is nearly full: {} MiB are free and {} MiB are kept for its log; nothing was written. Make room on it; \
-                     writes go on by themselves",
+                    "the leader's disk is nearly full: {} MiB are free and {} MiB are reserved for \
+                     the Raft log; nothing was written. Free up space on it; writes then resume \
+                     automatically",
                     room.free >> 20,
                     room.reserve >> 20
                 )),

@@ -20,8 +20,7 @@ use crate::model::State;
 /// How long a read may take, an election included.
 const READ_LIMIT: Duration = Duration::from_secs(5);
 /// What is said where this controller leads, as far as it knows, and its own Raft waits for a disk that may never answer.
-const STUCK: &str =
-    "this controller's Raft stands still: look at its disk, and ask another controller meanwhile";
+const STUCK: &str = "Raft is stalled on this controller; check its disk, and use another controller in the meantime";
 
 /// How new an answer must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +88,7 @@ impl Raft {
                 age: Duration::ZERO,
             }),
             _ => Err(AgreementError::Unavailable(format!(
-                "this controller lags: it has not applied entry {index} in time; ask another, or read with `stale`"
+                "this controller is lagging: it did not apply entry {index} in time; use another controller, or a `stale` read"
             ))),
         }
     }
@@ -111,7 +110,10 @@ impl Raft {
         let left = deadline.saturating_duration_since(Instant::now());
         let answer = in_time(left, client.read_index(request)).await;
         let answer = answer.map_err(|status| {
-            Refused::Unavailable(format!("the leader did not answer: {}", status.message()))
+            Refused::Unavailable(format!(
+                "the request to the leader failed: {}",
+                status.message()
+            ))
         })?;
         match answer.answer {
             Some(proto::read_index_response::Answer::LogIndex(index)) => Ok(index),

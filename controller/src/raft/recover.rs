@@ -43,12 +43,12 @@ impl Survivor {
             Err(RaftError::Refused(text))
         };
         if directory.identity().membership.is_none() {
-            return refused("serves no member of a cluster");
+            return refused("does not belong to a cluster member");
         }
         let stores = Stores::open(&settings, &directory)?;
         let (state, members) = read(&stores)?;
         if state.cluster_id().is_empty() {
-            return refused("holds nothing of the mesh yet");
+            return refused("contains no mesh data yet");
         }
         let survivor = Self {
             settings,
@@ -58,8 +58,7 @@ impl Survivor {
             directory,
         };
         if survivor.votes_alone() {
-            let text =
-                "this controller needs nobody else to agree: there is nothing to recover, start it";
+            let text = "this controller is the only voter, so there is nothing to recover; start it normally";
             return Err(RaftError::Refused(text.into()));
         }
         Ok(survivor)
@@ -103,8 +102,9 @@ impl Survivor {
             return Ok(());
         };
         Err(RaftError::Refused(format!(
-            "{} at {} runs and is a member, too. Where most members run there is nothing to recover; else stop it first, for it joins anew afterwards, with an empty data \
-             directory",
+            "the member {} at {} is still running. If a majority of members are running, there is \
+             nothing to recover. Otherwise stop it first; it must rejoin afterwards with an empty \
+             data directory",
             other.name, other.peer_address
         )))
     }
@@ -154,7 +154,7 @@ impl Survivor {
 /// The state after the last entry, and the newest membership.
 fn read(stores: &Stores) -> Result<(State, Membership), RaftError> {
     let unreadable = |error: &dyn std::fmt::Display| {
-        RaftError::Refused(format!("what the disk holds cannot be read: {error}"))
+        RaftError::Refused(format!("cannot read the stored data: {error}"))
     };
     let (mut state, mut members, mut next) = (State::default(), Membership::default(), 0);
     if let Some(file) = stores.snapshots.current() {

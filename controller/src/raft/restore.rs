@@ -40,7 +40,7 @@ impl Raft {
     pub async fn save_snapshot(&self) -> Result<SnapshotFile, AgreementError> {
         let core = self.require_core()?;
         if let Err(why) = self.read(Consistency::Consistent).await {
-            tracing::warn!(%why, "a snapshot is saved that may lack the last writes");
+            tracing::warn!(%why, "saving a snapshot that may lack the latest writes");
         }
         // openraft's own word comes a little later than the answer to a write.
         let wanted = self.0.state.borrow().log_index();
@@ -50,7 +50,10 @@ impl Raft {
             let (state, snapshots) = (self.0.state.borrow().clone(), core.stores.snapshots.clone());
             let room = blocking(move || Ok(snapshots.admit(size(&state)))).await;
             if let Ok(Err(full)) = room {
-                let text = format!("{}; make room on this controller's disk", full.full_text());
+                let text = format!(
+                    "{}; free up space on this controller's disk",
+                    full.full_text()
+                );
                 return Err(AgreementError::Unavailable(text));
             }
         }
@@ -66,7 +69,7 @@ impl Raft {
                 .await;
             let written = written.map_err(|_| {
                 AgreementError::Unavailable(
-                    "the snapshot was not written in time; see the controller's log".into(),
+                    "timed out writing the snapshot; see the controller's log".into(),
                 )
             });
             covered = written?.snapshot;
@@ -91,19 +94,20 @@ pub fn restore(
     let from_cluster = file.header().cluster.clone();
     if from_cluster == cluster {
         let text = format!(
-            "the snapshot is of this very cluster ({cluster}), of which members may still live; make new secrets with `maille-controller init --keep-kek-of` and the \
-             directory of these, and restore with the new ones (docs/recovery.md)"
+            "the snapshot is from this same cluster ({cluster}), whose members may still be \
+             running; create new secrets with `maille-controller init --keep-kek-of OLD_SECRETS`, \
+             and restore with the new ones (see docs/guides/backup-and-restore.md)"
         );
         return Err(RaftError::Refused(text));
     }
     let body = file.chunks()?.concat();
     let old = State::decode(Cursor::new(body))
-        .map_err(|error| RaftError::Refused(format!("the snapshot cannot be read: {error}")))?;
+        .map_err(|error| RaftError::Refused(format!("cannot read the snapshot: {error}")))?;
     check(&old).map_err(RaftError::Refused)?;
     let directory = Directory::open(data_dir, media.clone())?;
     if directory.identity().membership.is_some() || data_dir.join("log").exists() {
         let text = format!(
-            "{} holds a controller's data; restore into an empty directory",
+            "{} already contains controller data; restore into an empty directory",
             data_dir.display()
         );
         return Err(RaftError::Refused(text));
@@ -111,7 +115,7 @@ pub fn restore(
     let state = old.restored(cluster, new_incarnation());
     let Some(position) = file.header().position else {
         return Err(RaftError::Refused(
-            "the snapshot is of an empty cluster".into(),
+            "the snapshot is from an empty cluster".into(),
         ));
     };
     let peer = Peer {
@@ -166,7 +170,7 @@ fn begin_log(
     position: Position,
 ) -> Result<(), StoreError> {
     let on_failure = OnFailure(Arc::new(|error| {
-        tracing::error!(error = error.full_text(), "cannot write the log")
+        tracing::error!(error = error.full_text(), "cannot write the Raft log")
     }));
     let options = LogOptions::new(path_in(data_dir), directory.id(), media, on_failure);
     SegmentLog::create(&options)?;
@@ -188,6 +192,6 @@ pub(super) const fn led_by(position: Position) -> Vote {
 pub(super) fn durable(write: impl FnOnce(Done)) -> Result<(), StoreError> {
     let (sent, written) = std::sync::mpsc::channel();
     write(Box::new(move |result| drop(sent.send(result))));
-    let ended = |_| StoreError::Closed("the log's writer has ended".into());
+    let ended = |_| StoreError::Closed("the log writer has stopped".into());
     written.recv().map_err(ended)?
 }

@@ -44,7 +44,7 @@ impl Raft {
             if self.would_lead(core, heir.id).await {
                 tracing::warn!(
                     heir = heir.member.name,
-                    "this controller's disk is nearly full, so another leads; make room on it"
+                    "this controller's disk is nearly full; transferring leadership. Free up disk space"
                 );
                 return self.begin_hand_over(core, Some(heir.id)).await;
             }

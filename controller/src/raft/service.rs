@@ -64,7 +64,7 @@ impl Service {
     fn core(&self) -> Result<Arc<Core>, Status> {
         self.raft
             .core()
-            .ok_or_else(|| Status::unavailable("this controller is in no cluster yet"))
+            .ok_or_else(|| Status::unavailable("this controller is not a cluster member yet"))
     }
 
     /// The running member, if the call is meant for it and comes from whom it says.
@@ -75,7 +75,7 @@ impl Service {
     ) -> Result<Arc<Core>, Status> {
         let core = self.core()?;
         let envelope =
-            envelope.ok_or_else(|| Status::invalid_argument("the call has no envelope"))?;
+            envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
         envelope::check(envelope, &core, extensions.get()).map_err(Status::failed_precondition)?;
         Ok(core)
     }
@@ -84,7 +84,7 @@ impl Service {
         let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
         if !core.may_vote() {
             return Err(Status::unavailable(
-                "this controller has just restarted; a promise of its own may still hold",
+                "this controller has just restarted and cannot vote until an earlier leader lease has expired",
             ));
         }
         Ok(core)
@@ -103,7 +103,7 @@ impl Peer for Service {
         let first = messages
             .message()
             .await?
-            .ok_or_else(|| Status::invalid_argument("an empty stream"))?;
+            .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
         let core = self.member(first.envelope.as_ref(), &extensions)?;
         let from = first.envelope.map_or(0, |envelope| envelope.from_node);
         let first = wire::decode_append(first.payload).map_err(unreadable)?;
@@ -176,7 +176,7 @@ impl Peer for Service {
         let first = parts
             .message()
             .await?
-            .ok_or_else(|| Status::invalid_argument("an empty stream"))?;
+            .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
         let core = self.member(first.envelope.as_ref(), &extensions)?;
         let (vote, meta) = wire::decode_snapshot(first.header).map_err(unreadable)?;
         let received = snapshot::receive(&core.stores.snapshots, parts).await?;
@@ -201,7 +201,7 @@ impl Peer for Service {
             .map_or(0, |envelope| envelope.from_node);
         if core.peer(from).is_none() {
             return Err(Status::failed_precondition(format!(
-                "node {from} is no member of this cluster any more"
+                "node {from} is no longer a member of this cluster"
             )));
         }
         let proposal = Proposal::decode(forwarded.proposal)
@@ -235,7 +235,7 @@ impl Peer for Service {
         let answer = match self.raft.read_index(&core, request.get_ref().quorum).await {
             // Whoever leads knows every member; others may only lag.
             Ok(_) if core.peer(from).is_none() => {
-                let text = format!("node {from} is no member of this cluster any more");
+                let text = format!("node {from} is no longer a member of this cluster");
                 return Err(Status::not_found(text));
             }
             Ok(index) => proto::read_index_response::Answer::LogIndex(index),
@@ -257,7 +257,7 @@ impl Peer for Service {
     ) -> Result<Response<proto::ConfirmResponse>, Status> {
         let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
         let own = confirm::own_vote(&core).await;
-        let own = own.map_err(|_| Status::unavailable("this controller is stopping"))?;
+        let own = own.map_err(|_| Status::unavailable("this controller is shutting down"))?;
         let (term, leader) = (request.get_ref().term, request.get_ref().leader);
         Ok(Response::new(proto::ConfirmResponse {
             confirmed: confirm::confirms(own, term, leader),
@@ -273,7 +273,7 @@ impl Peer for Service {
         let settings = &self.raft.0.settings;
         if hello.cluster_id != settings.cluster {
             let text = format!(
-                "this controller's secrets are of cluster {}, not {}",
+                "this controller's secrets belong to cluster {}, not {}",
                 settings.cluster, hello.cluster_id
             );
             return Err(Status::failed_precondition(text));
@@ -322,7 +322,7 @@ impl Peer for Service {
         let join = request.into_inner();
         if join.cluster_id != self.raft.0.settings.cluster {
             return Err(Status::failed_precondition(
-                "the secrets are of another cluster",
+                "the secrets belong to another cluster",
             ));
         }
         // Whoever passes a call on proves its own directory, not the joining one's.
@@ -331,7 +331,7 @@ impl Peer for Service {
             .is_some_and(|proved| core.peers().values().any(|peer| peer.directory == *proved));
         if proved.as_ref() != Some(&join.directory) && !is_member {
             return Err(Status::permission_denied(
-                "the certificate is of another directory",
+                "the peer certificate belongs to another data directory",
             ));
         }
         let answer = self.raft.take_in(&core, join, !is_member).await?;
@@ -368,7 +368,9 @@ impl Peer for Service {
         let clients = self.clients()?;
         // Who compares numbers would send clients on to this controller, and they could only come back.
         if request.get_ref().count_only && !clients.serves() {
-            return Err(Status::unavailable("no client can come here yet"));
+            return Err(Status::unavailable(
+                "this controller is not serving clients yet",
+            ));
         }
         let proxies = match request.get_ref().count_only {
             true => Vec::new(),
@@ -448,7 +450,7 @@ fn readable(
         let message = match messages.message().await {
             Ok(message) => message?,
             Err(status) => {
-                tracing::debug!(%status, "a stream of entries broke");
+                tracing::debug!(%status, "a log replication stream failed");
                 core.sever(from);
                 return None;
             }
@@ -456,7 +458,7 @@ fn readable(
         match wire::decode_append(message.payload) {
             Ok(request) => Some((request, (messages, core))),
             Err(error) => {
-                tracing::error!(%error, "a peer's entries cannot be read");
+                tracing::error!(%error, "cannot decode log entries from a peer");
                 None
             }
         }

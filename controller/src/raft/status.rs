@@ -151,11 +151,13 @@ impl Raft {
             return check_majority(&core);
         }
         let unavailable = |text: String| {
-            AgreementError::Unavailable(format!("the leader did not take the renewals: {text}"))
+            AgreementError::Unavailable(format!(
+                "the leader did not accept the lease renewals: {text}"
+            ))
         };
         let called = self.within(|| core.call(leader));
         let (mut client, envelope) =
-            called.ok_or_else(|| unavailable("it is no member any more".into()))?;
+            called.ok_or_else(|| unavailable("it is no longer a member".into()))?;
         let request = proto::RenewLeasesRequest {
             envelope: Some(envelope),
             leases,
@@ -164,7 +166,7 @@ impl Raft {
             .await
             .map_err(|status| unavailable(status.message().to_owned()))?;
         match answer.not_leader {
-            true => Err(unavailable("it does not lead any more".into())),
+            true => Err(unavailable("it is no longer the leader".into())),
             false => Ok(()),
         }
     }
@@ -173,7 +175,7 @@ impl Raft {
 /// On a leader: refuses renewals where no majority answers it, for another may lead by now.
 pub(super) fn check_majority(core: &Core) -> Result<(), AgreementError> {
     if silence(core) > CALL_LIMIT {
-        let text = "no majority answers the controller that leads";
+        let text = "the leader cannot reach a quorum";
         return Err(AgreementError::Unavailable(text.into()));
     }
     Ok(())

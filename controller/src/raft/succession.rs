@@ -26,7 +26,7 @@ pub(super) async fn run(core: Arc<Core>, lease: Duration, stopping: Cancellation
         loop {
             core.severed.notified().await;
             if let Err(fatal) = succeed(&core, lease).await {
-                tracing::debug!(%fatal, "raft ended in a succession");
+                tracing::debug!(%fatal, "Raft stopped during an election");
                 return;
             }
         }

@@ -103,7 +103,7 @@ impl Raft {
             Step::Snapshot => trigger.snapshot().await,
         };
         if let Err(fatal) = done {
-            tracing::debug!(%fatal, "the log cannot be cut");
+            tracing::debug!(%fatal, "cannot compact the Raft log");
         }
     }
 

@@ -21,16 +21,16 @@ pub(super) const FORMAT: u32 = 1;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WireError {
     #[error(
-        "a message between controllers has format {0}, which this version does not know; upgrade this controller"
+        "a peer message has format {0}, which this version does not support; upgrade this controller"
     )]
     Format(u8),
-    #[error("a message between controllers has kind {found} where {expected} belongs")]
+    #[error("a peer message has kind {found}, expected {expected}")]
     Kind { found: u8, expected: u8 },
-    #[error("a message between controllers is cut short or lacks a field")]
+    #[error("a peer message is truncated or lacks a field")]
     Short,
-    #[error("a message between controllers cannot be read")]
+    #[error("cannot decode a peer message")]
     Malformed(#[from] prost::DecodeError),
-    #[error("a log entry between controllers cannot be read")]
+    #[error("cannot decode a log entry from a peer")]
     Entry(#[from] PayloadError),
 }
 

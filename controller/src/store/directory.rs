@@ -156,7 +156,10 @@ impl Directory {
     pub fn begin_anew(&self, node: u64) -> Result<(), StoreError> {
         let mut identity = self.identity.lock().expect("held for copies only");
         let Some(present) = identity.membership.clone() else {
-            let text = format!("{} serves no member", self.path.display());
+            let text = format!(
+                "{} does not belong to a cluster member",
+                self.path.display()
+            );
             return Err(StoreError::Refused(text));
         };
         self.rewrite(&mut identity, Membership { node, ..present })
@@ -212,7 +215,7 @@ fn clear(path: &Path, media: &dyn Media) -> Result<(), StoreError> {
     sync()?;
     removed(&mark, fs::remove_file(&mark))?;
     sync()?;
-    tracing::info!(path = %path.display(), "emptied the data directory: its controller had left the cluster");
+    tracing::info!(path = %path.display(), "cleared the data directory because its controller had left the cluster");
     Ok(())
 }
 
@@ -229,7 +232,7 @@ fn create(path: &Path, media: &dyn Media) -> Result<Identity, StoreError> {
         if path.join(name).exists() {
             return Err(StoreError::damaged(
                 &path.join(IDENTITY),
-                "it is missing, and the directory holds data",
+                "the file is missing, but the directory contains data",
             ));
         }
     }
@@ -263,7 +266,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
         .rsplit_once("crc32c ")
         .ok_or_else(|| damaged("it has no checksum"))?;
     if u32::from_str_radix(checksum.trim(), 16) != Ok(crc32c::crc32c(content.as_bytes())) {
-        return Err(damaged("it has a wrong checksum"));
+        return Err(damaged("checksum mismatch"));
     }
     let mut lines = content
         .lines()
@@ -271,7 +274,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
     let (_, format) = lines.next().ok_or_else(|| damaged("it is empty"))?;
     let format: u32 = format
         .parse()
-        .map_err(|_| damaged("its format is no number"))?;
+        .map_err(|_| damaged("its format version is not a number"))?;
     if format != FORMAT {
         return Err(StoreError::Format {
             path: path.to_path_buf(),
@@ -298,7 +301,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
         }
     };
     Ok(Identity {
-        directory: directory.ok_or_else(|| damaged("it has no directory id"))?,
+        directory: directory.ok_or_else(|| damaged("it has no directory ID"))?,
         membership,
     })
 }

@@ -23,9 +23,10 @@ pub enum StoreError {
     /// What is on the disk is not what was acknowledged. Never repaired in place: a voter that lost a part of its log could elect a leader that
     /// lacks a committed entry.
     #[error(
-        "{} is damaged: {what}. Nothing was changed. Move the data directory aside, remove this member from the cluster \
-         (`maille members remove`) and join it again with a fresh directory and a controller token; if no other member is left, \
-         restore a snapshot (`maille snapshot restore`)",
+        "{} is corrupt: {what}. Nothing was changed. Move the data directory aside, remove this \
+         member from the cluster (`maille members remove`), and join it again with an empty \
+         directory and a controller token. If no other member is left, restore a snapshot (`maille \
+         snapshot restore`)",
         path.display()
     )]
     Damaged {
@@ -35,7 +36,7 @@ pub enum StoreError {
         what: String,
     },
     /// The file was written by a newer version.
-    #[error("{} has format {found}, this version reads up to {known}: start the version that wrote it", path.display())]
+    #[error("{} has format {found}, but this version supports formats up to {known}; run the version that wrote it", path.display())]
     Format {
         /// The file.
         path: PathBuf,
@@ -45,7 +46,7 @@ pub enum StoreError {
         known: u32,
     },
     /// A file or a directory that belongs to another cluster, node or directory.
-    #[error("{} belongs to another {what}: it says {found}, expected {expected}. Use the directory that belongs to this controller, or an empty one", path.display())]
+    #[error("{} belongs to another {what}: found {found}, expected {expected}. Use this controller's own directory, or an empty one", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -57,7 +58,7 @@ pub enum StoreError {
         expected: String,
     },
     /// Another process holds the directory.
-    #[error("{} is used by another process: stop it, or give this controller a data directory of its own", path.display())]
+    #[error("{} is in use by another process; stop that process, or give this controller its own data directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,

@@ -127,7 +127,7 @@ impl OnFailure {
     /// Runs a store's writer. A panic there is a failure, too: all that comes after it would be lost, and mostly nobody waits for an answer.
     pub(super) fn guard(&self, write: impl FnOnce()) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(write)) {
-            (self.0)(&StoreError::Closed("its writer has panicked".to_owned()));
+            (self.0)(&StoreError::Closed("the writer thread panicked".to_owned()));
             resume_unwind(panic);
         }
     }
@@ -220,9 +220,9 @@ impl SegmentLog {
     fn send(&self, job: Job) {
         let Some(jobs) = &self.jobs else { return };
         if let Err(refused) = jobs.send(job) {
-            refused
-                .0
-                .finish(Err(StoreError::Closed("the writer has ended".into())));
+            refused.0.finish(Err(StoreError::Closed(
+                "the writer thread has stopped".into(),
+            )));
         }
     }
 }
@@ -259,7 +259,7 @@ impl LogEngine for SegmentLog {
             .find(|entry| record::entry_bytes(entry) > most)
         {
             return Err(StoreError::Refused(format!(
-                "entry {} has {} bytes, a segment takes {most}",
+                "entry {} has {} bytes, but a segment holds at most {most}",
                 entry.position.index,
                 entry.payload.len()
             )));
@@ -303,7 +303,7 @@ impl Drop for SegmentLog {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the log's writer thread panicked");
+            tracing::error!("the log writer thread panicked");
         }
     }
 }

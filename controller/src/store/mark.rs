@@ -66,7 +66,7 @@ impl Mark {
             })?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         file.read_exact_at(&mut bytes, 0)
-            .map_err(|_| StoreError::damaged(&path, "the high-water mark is cut short"))?;
+            .map_err(|_| StoreError::damaged(&path, "the high-water mark is truncated"))?;
         let slots = [
             decode(&path, &bytes[..SLOT_BYTES])?,
             decode(&path, &bytes[SLOT_BYTES..])?,
@@ -75,7 +75,7 @@ impl Mark {
         let Some(water) = slots[newest] else {
             return Err(StoreError::damaged(
                 &path,
-                "no slot of the high-water mark has a right checksum",
+                "no slot of the high-water mark has a valid checksum",
             ));
         };
         Ok(Self {

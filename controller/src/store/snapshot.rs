@@ -63,7 +63,7 @@ impl Snapshots {
                 }
                 Err(error @ StoreError::Format { .. }) => return Err(error),
                 Err(error) => {
-                    tracing::error!(error = error.full_text(), "a snapshot is damaged");
+                    tracing::error!(error = error.full_text(), "a snapshot is corrupt");
                     damage = Some(error);
                 }
             }
@@ -106,7 +106,7 @@ impl Snapshots {
         if self.wanted.swap(bytes.max(1), Ordering::SeqCst) == 0 {
             tracing::warn!(
                 error = full.full_text(),
-                "a snapshot waits until the disk has room for it; the log grows meanwhile"
+                "snapshot postponed until there is enough disk space; the Raft log grows in the meantime"
             );
         }
     }
@@ -133,7 +133,9 @@ impl Snapshots {
     pub fn publish(&self, unpublished: Unpublished) -> Result<SnapshotFile, StoreError> {
         match self.offer(unpublished)? {
             Offered::Published(file) => Ok(file),
-            Offered::Newer(_) => Err(StoreError::Refused("a newer snapshot is present".into())),
+            Offered::Newer(_) => Err(StoreError::Refused(
+                "a newer snapshot already exists".into(),
+            )),
         }
     }
 

@@ -189,9 +189,9 @@ impl Tables {
     fn send(&self, job: Job) {
         let Some(jobs) = &self.jobs else { return };
         if let Err(refused) = jobs.send(job) {
-            refused
-                .0
-                .finish(Err(StoreError::Closed("the writer has ended".into())));
+            refused.0.finish(Err(StoreError::Closed(
+                "the writer thread has stopped".into(),
+            )));
         }
     }
 
@@ -206,7 +206,7 @@ impl Drop for Tables {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the tables' writer thread panicked");
+            tracing::error!("the database writer thread panicked");
         }
     }
 }
@@ -300,9 +300,7 @@ fn verify(path: &Path, trees: &[sled::Tree], mark: &Mark) -> Result<u64, StoreEr
     if commits < marked {
         return Err(StoreError::damaged(
             path,
-            format!(
-                "it ends at batch {commits}, and batch {marked} was durable once: its tail is missing"
-            ),
+            format!("it is truncated: it ends at batch {commits}, but batch {marked} was durable"),
         ));
     }
     Ok(commits)

@@ -51,19 +51,20 @@ pub(super) fn judge(
     }
     if let Some(member) = others.iter().find(|answer| answer.initialized) {
         return Step::Outside(format!(
-            "a controller token: {} is in a cluster already, which does not know this data directory; make one with `maille token create \
-             --controller` and set `joinTokenFile`",
+            "a controller join token: {} is already in a cluster, and this data directory is not a \
+             member of it; create a token with `maille token create --controller` and set \
+             `joinTokenFile`",
             member.name
         ));
     }
     if expect == 0 {
         return Step::Wait(
-            "`bootstrapExpect` or `joinTokenFile` in its configuration: neither is set".into(),
+            "`bootstrapExpect` or `joinTokenFile` in the configuration: neither is set".into(),
         );
     }
     if let Some(other) = others.iter().find(|answer| answer.expect != expect) {
         return Step::Wait(format!(
-            "one `bootstrapExpect`: {} expects {} controllers, this one {expect}",
+            "matching `bootstrapExpect` values: {} has {}, but this controller has {expect}",
             other.name, other.expect
         ));
     }
@@ -75,16 +76,16 @@ pub(super) fn judge(
     );
     match founders.len().cmp(&(expect as usize)) {
         std::cmp::Ordering::Less => Step::Wait(format!(
-            "{} more controllers",
+            "{} more of the expected controllers",
             expect as usize - founders.len()
         )),
         std::cmp::Ordering::Greater => Step::Wait(format!(
-            "fewer controllers: {} found each other, {expect} are expected",
+            "fewer controllers: {} discovered each other, but `bootstrapExpect` is {expect}",
             founders.len()
         )),
-        std::cmp::Ordering::Equal if founders.keys().next() != Some(&own.directory) => {
-            Step::Wait("the controller with the lowest directory id to found the cluster".into())
-        }
+        std::cmp::Ordering::Equal if founders.keys().next() != Some(&own.directory) => Step::Wait(
+            "the controller with the lowest directory ID to bootstrap the cluster".into(),
+        ),
         std::cmp::Ordering::Equal => {
             let peers = founders
                 .into_iter()
@@ -99,12 +100,12 @@ fn judge_twin(own: &Founder, twin: &proto::HelloResponse, round: u32) -> Step {
     let gives_way = round >= TWIN_ROUNDS && own.directory > twin.directory;
     if round == 0 || twin.initialized || gives_way {
         return Step::Refuse(format!(
-            "this controller's name is taken: the one at {} is called `{}` too; give each its own `name`",
+            "this controller's name is already in use: the controller at {} is also named `{}`; give each its own `name`",
             twin.peer_address, own.name
         ));
     }
     Step::Wait(format!(
-        "the controller at {} to end: it came later and is called `{}` too; give each its own `name`",
+        "the controller at {} to exit: it started later and is also named `{}`; give each its own `name`",
         twin.peer_address, own.name
     ))
 }
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn everybody_else_waits_and_says_for_what() {
-        check_waits(&[], "2 more controllers");
+        check_waits(&[], "2 more of the expected controllers");
         check_waits(&[other("b", "d2")], "1 more");
         check_waits(
             &[other("b", "d0"), other("c", "d3")],
@@ -171,17 +172,17 @@ mod tests {
             &[other("b", "d2"), other("c", "d3"), other("e", "d4")],
             "fewer controllers",
         );
-        check_waits(&[other("a", "d2")], "it came later");
+        check_waits(&[other("a", "d2")], "it started later");
         let apart = proto::HelloResponse {
             expect: 5,
             ..other("b", "d2")
         };
-        check_waits(&[apart], "one `bootstrapExpect`");
+        check_waits(&[apart], "matching `bootstrapExpect`");
         let member = proto::HelloResponse {
             initialized: true,
             ..other("b", "d2")
         };
-        check_waits(&[member], "a controller token");
+        check_waits(&[member], "a controller join token");
     }
 
     #[test]

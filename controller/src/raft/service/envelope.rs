@@ -16,7 +16,7 @@ pub(super) fn check(
     let sender = &core.network.sender;
     if envelope.format != wire::FORMAT {
         return Err(format!(
-            "format {} of controllers' calls is unknown; upgrade this controller",
+            "peer protocol format {} is not supported; upgrade this controller",
             envelope.format
         ));
     }
@@ -34,7 +34,7 @@ pub(super) fn check(
     }
     if !envelope.to_directory.is_empty() && envelope.to_directory != core.directory {
         return Err(format!(
-            "this controller's directory is {}, not {}",
+            "this controller's directory ID is {}, not {}",
             core.directory, envelope.to_directory
         ));
     }
@@ -42,7 +42,7 @@ pub(super) fn check(
     let known = core.peer(envelope.from_node).map(|peer| peer.directory);
     if known.is_some_and(|known| known != *claimed) {
         return Err(format!(
-            "node {} has another directory than {claimed}",
+            "the directory ID of node {} is not {claimed}",
             envelope.from_node
         ));
     }
@@ -52,9 +52,9 @@ pub(super) fn check(
     match proved {
         Some(proved) if proved.directory == *claimed => Ok(()),
         Some(proved) => Err(format!(
-            "the certificate is of directory {}, the call says {claimed}",
+            "the peer certificate is for directory {}, but the request claims {claimed}",
             proved.directory
         )),
-        None => Err("the call comes without a controller's certificate".into()),
+        None => Err("the request has no controller certificate".into()),
     }
 }

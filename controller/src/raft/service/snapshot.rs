@@ -32,10 +32,10 @@ async fn verified(received: Unpublished) -> Result<Unpublished, Status> {
         };
         tracing::error!(
             why,
-            "the leader's snapshot cannot be read; where it is damaged, look at the leader's disk"
+            "cannot read the snapshot from the leader; if it is corrupt, check the leader's disk"
         );
         // The leader pauses before it sends the next.
-        Status::failed_precondition(format!("the snapshot cannot be read: {why}"))
+        Status::failed_precondition(format!("cannot read the snapshot: {why}"))
     })
 }
 
@@ -53,7 +53,7 @@ fn failed(error: StoreError) -> Status {
     }
     tracing::warn!(
         error = error.full_text(),
-        "the leader's snapshot does not fit on the disk; make room: until then this controller has the mesh as it was"
+        "the snapshot from the leader does not fit on the disk; free up space. Until then, this controller's configuration is stale"
     );
     Status::resource_exhausted(error.full_text())
 }

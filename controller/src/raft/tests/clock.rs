@@ -86,7 +86,7 @@ async fn a_new_cluster_writes_nothing_before_it_knows_what_time_it_is() {
     let raft = cluster.raft("c1");
     until("a leader", || raft.leadership().borrow().leader).await;
     let refused = raft.propose(write("early")).await.unwrap_err().to_string();
-    assert!(refused.contains("say what time it is"), "{refused}");
+    assert!(refused.contains("have reported their clocks"), "{refused}");
     ASKED_IN_VAIN.store(false, Ordering::Relaxed);
     cluster.settled().await;
     written(&raft, "in time").await;

@@ -40,7 +40,7 @@ async fn three_controllers_form_a_cluster_in_any_order_and_any_takes_a_write() {
     })
     .await;
     let told = waiting.joined().unwrap_err().to_string();
-    assert!(told.contains("it waits for"), "{told}");
+    assert!(told.contains("it is waiting for"), "{told}");
     assert!(waiting.propose(write("early")).await.is_err());
     cluster.start("c2").await;
     cluster.settled().await;
@@ -252,7 +252,7 @@ async fn a_removal_does_not_count_on_who_has_just_died() {
     // The leader's last word from it is newer than its patience.
     let refused = granted("a refusal", async || {
         match raft.remove_member(others[1]).await {
-            Err(MembersError::Refused(why)) if why.contains("which is no quorum") => Ok(()),
+            Err(MembersError::Refused(why)) if why.contains("would have no quorum") => Ok(()),
             other => Err(other),
         }
     });
@@ -342,7 +342,10 @@ async fn who_does_not_lead_any_more_says_so_when_members_change() {
     let removal = ChangeMembers::RemoveNodes(BTreeSet::from([99]));
     let refused = change_membership(&core.unwrap(), removal, false).await;
     let told = refused.unwrap_err().to_string();
-    assert!(told.contains("does not lead any more; try again"), "{told}");
+    assert!(
+        told.contains("is no longer the leader; try again"),
+        "{told}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -364,10 +367,10 @@ async fn leadership_is_not_handed_to_who_is_away() {
     .await;
     let refused = raft.transfer_leadership(None).await.unwrap_err();
     let why = refused.to_string();
-    assert!(why.contains("no other voter can be reached"), "{why}");
+    assert!(why.contains("no other voter is reachable"), "{why}");
     let refused = raft.transfer_leadership(Some(other_than(&leader))).await;
     let why = refused.unwrap_err().to_string();
-    assert!(why.contains("does not answer"), "{why}");
+    assert!(why.contains("is unreachable"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -495,7 +498,7 @@ async fn who_was_removed_while_it_was_away_begins_anew() {
     assert_eq!(removed, Ok(node));
     // With the log of the member that it was.
     cluster.start(victim).await;
-    failures.heard("have removed this controller").await;
+    failures.heard("was removed from the cluster").await;
     cluster.stop(victim, true).await;
     cluster.start(victim).await;
     let back = cluster.raft(victim);

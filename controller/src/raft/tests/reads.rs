@@ -68,7 +68,7 @@ async fn a_leader_that_is_left_alone_says_what_to_do() {
     let raft = cluster.raft(&leader);
     let read = raft.read(Consistency::Consistent).await;
     let told = read.unwrap_err().to_string();
-    assert!(told.contains("docs/recovery.md"), "{told}");
+    assert!(told.contains("docs/guides/backup-and-restore.md"), "{told}");
     // Another may lead by now, and hears of no lease that is renewed here.
     assert!(raft.pass_leases_on(Vec::new()).await.is_err());
 }

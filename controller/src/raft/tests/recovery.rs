@@ -5,7 +5,7 @@ use super::cluster::{Cluster, NAMES, has, open_again, settings, votes, written};
 use crate::raft::Survivor;
 
 /// What ends whoever comes with a disk of before.
-const LEFT_BEHIND: &str = "recovered without this controller's disk";
+const LEFT_BEHIND: &str = "recovered without this controller's data directory";
 
 async fn read(cluster: &Cluster, name: &str) -> Result<Survivor, String> {
     let node = &cluster.nodes[name];

@@ -71,7 +71,7 @@ async fn a_snapshot_that_comes_damaged_ends_nobody() {
     };
     let sent = client.install_snapshot(stream::iter([first, rest])).await;
     let refused = sent.unwrap_err().to_string();
-    assert!(refused.contains("cannot be read"), "{refused}");
+    assert!(refused.contains("cannot read the snapshot"), "{refused}");
     let last = written(&raft, "after").await.index;
     cluster.equal_states(last).await;
 }
@@ -108,7 +108,7 @@ async fn a_snapshot_waits_for_room_and_nothing_ends() {
         written(&raft, &format!("w{number}")).await;
     }
     let refused = raft.save_snapshot().await.unwrap_err();
-    assert!(refused.to_string().contains("make room"), "{refused}");
+    assert!(refused.to_string().contains("free up space"), "{refused}");
     written(&raft, "after").await;
     assert_eq!(raft.status().snapshot, 0);
     disk.make_room();
@@ -174,7 +174,7 @@ async fn a_saved_snapshot_becomes_a_new_cluster() {
         |_| Ok(()),
     )
     .unwrap_err();
-    let remedy = ["this very cluster", "--keep-kek-of"];
+    let remedy = ["this same cluster", "--keep-kek-of"];
     assert!(
         remedy.iter().all(|words| same.to_string().contains(words)),
         "{same}"

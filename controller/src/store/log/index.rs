@@ -89,7 +89,7 @@ impl Index {
             && position.index != last.index + 1
         {
             return Err(StoreError::Refused(format!(
-                "entry {} would leave a hole in the log, which ends at {}",
+                "entry {} would leave a gap in the log, which ends at entry {}",
                 position.index, last.index
             )));
         }

@@ -123,7 +123,7 @@ pub(super) fn parse(bytes: &[u8]) -> Parsed {
         return if bytes.iter().all(|b| *b == 0) {
             Parsed::End
         } else {
-            Parsed::Invalid("a cut record")
+            Parsed::Invalid("a truncated record")
         };
     }
     let mut head = &bytes[..PREFIX];
@@ -133,11 +133,11 @@ pub(super) fn parse(bytes: &[u8]) -> Parsed {
         return Parsed::End;
     }
     if length < BODY_HEAD || length > bytes.len() - PREFIX {
-        return Parsed::Invalid("an impossible length");
+        return Parsed::Invalid("an invalid length");
     }
     let body = &bytes[PREFIX..PREFIX + length];
     if crc32c::crc32c(body) != checksum {
-        return Parsed::Invalid("a wrong checksum");
+        return Parsed::Invalid("a checksum mismatch");
     }
     match parse_body(body) {
         Some(record) => Parsed::Record(record, PREFIX + length),

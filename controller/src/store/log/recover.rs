@@ -95,7 +95,7 @@ fn open_tail(
             .map_err(|e| StoreError::io("write", &path, e))?;
         tracing::warn!(
             segment = %path.display(), offset = end, bytes = dirty + 1,
-            "removed a torn write from the end of the log; nobody was told that it was durable"
+            "removed a torn write from the end of the log; it had not been acknowledged"
         );
     }
     // What was read may stand in the page cache only, if an earlier process was killed between its write and its sync.
@@ -146,7 +146,7 @@ impl<'a> Replay<'a> {
                 return Err(StoreError::damaged(
                     &path,
                     format!(
-                        "it goes on at record {}, the segments before it end at record {}",
+                        "it starts at record {}, but the previous segments end at record {}",
                         header.first_sequence,
                         self.next_sequence - 1
                     ),
@@ -187,7 +187,7 @@ impl<'a> Replay<'a> {
                     found.sequence, self.next_sequence
                 ),
                 Parsed::End if bytes[offset..].iter().all(|b| *b == 0) => String::from("zeros"),
-                Parsed::End => String::from("zeros before other bytes"),
+                Parsed::End => String::from("zeros followed by data"),
                 Parsed::Newer(found) => {
                     return Err(StoreError::Format {
                         path,
@@ -215,9 +215,7 @@ impl<'a> Replay<'a> {
         let damaged = |why: String| {
             Err(StoreError::damaged(
                 path,
-                format!(
-                    "at byte {offset}, where record {expected} should be, it has {what}, and {why}"
-                ),
+                format!("expected record {expected} at byte {offset}, but found {what}, and {why}"),
             ))
         };
         if what == "zeros" && !is_last {
@@ -226,7 +224,7 @@ impl<'a> Replay<'a> {
         }
         if self.marked >= expected {
             return damaged(format!(
-                "the high-water mark says that record {} was durable",
+                "the high-water mark shows that record {} was durable",
                 self.marked
             ));
         }
@@ -238,7 +236,7 @@ impl<'a> Replay<'a> {
         }
         match find_later(rest, expected) {
             Some(later) => damaged(format!(
-                "record {} behind it was written in the knowledge that it was durable",
+                "the later record {} shows that it was durable",
                 later.sequence
             )),
             None => Ok(()),
@@ -299,7 +297,7 @@ impl<'a> Replay<'a> {
                 return Err(StoreError::damaged(
                     path,
                     format!(
-                        "entry {} has a lower term than the one before it",
+                        "entry {} has a lower term than the previous entry",
                         position.index
                     ),
                 ));
@@ -310,7 +308,7 @@ impl<'a> Replay<'a> {
         if before > voted {
             return Err(StoreError::damaged(
                 path,
-                format!("it has entries of term {before}, and its newest vote is of term {voted}"),
+                format!("it has entries of term {before}, but its latest vote is for term {voted}"),
             ));
         }
         Ok(self.index)

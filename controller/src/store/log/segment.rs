@@ -59,9 +59,8 @@ pub(super) fn list(directory: &Path) -> Result<Vec<u64>, StoreError> {
         let Some(stem) = name.to_str().and_then(|n| n.strip_suffix(".log")) else {
             continue;
         };
-        let number = u64::from_str_radix(stem, 16).map_err(|_| {
-            StoreError::damaged(&entry.path(), "its name is not a segment's number")
-        })?;
+        let number = u64::from_str_radix(stem, 16)
+            .map_err(|_| StoreError::damaged(&entry.path(), "its name is not a segment number"))?;
         numbers.push(number);
     }
     numbers.sort_unstable();
@@ -181,7 +180,7 @@ pub(super) fn read(options: &LogOptions, number: u64) -> Result<(Header, Vec<u8>
     if header.number != number {
         return Err(StoreError::damaged(
             &path,
-            format!("its header says segment {}", header.number),
+            format!("its header has segment number {}", header.number),
         ));
     }
     Ok((header, bytes))
@@ -199,7 +198,7 @@ pub(super) fn read_entry(
         .open(&path)
         .map_err(|e| match e.kind() {
             ErrorKind::NotFound => {
-                StoreError::Refused(format!("entry {} was purged meanwhile", position.index))
+                StoreError::Refused(format!("entry {} was already purged", position.index))
             }
             _ => StoreError::io("open", &path, e),
         })?;
@@ -217,7 +216,7 @@ pub(super) fn read_entry(
         Parsed::End | Parsed::Newer(_) | Parsed::Invalid(_) => Err(StoreError::damaged(
             &path,
             format!(
-                "entry {} at byte {} does not verify",
+                "entry {} at byte {} failed verification",
                 position.index, place.offset
             ),
         )),
@@ -263,7 +262,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Header, StoreError> {
         });
     }
     if crc32c::crc32c(content) != checksum.get_u32_le() {
-        return Err(StoreError::damaged(path, "its header has a wrong checksum"));
+        return Err(StoreError::damaged(path, "header checksum mismatch"));
     }
     let number = rest.get_u64_le();
     let mut directory = [0; 16];

@@ -261,15 +261,15 @@ fn damage_is_refused_with_the_remedy() {
     let first = |home: &Path| segment::file_path(home, 1);
     check_damage(
         |home| overwrite(&first(home), 10_000, &[0xff; 3]),
-        "high-water mark says",
+        "high-water mark shows",
     );
     check_damage(
         |home| overwrite(&first(home), 10_000, &[0; 4096]),
-        "high-water mark says",
+        "high-water mark shows",
     );
     check_damage(
         |home| overwrite(&first(home), 30, &[0xff]),
-        "header has a wrong checksum",
+        "header checksum mismatch",
     );
     check_damage(|home| fs::remove_file(first(home)).unwrap(), "are missing");
     check_damage(
@@ -278,7 +278,7 @@ fn damage_is_refused_with_the_remedy() {
     );
     check_damage(
         |home| fs::remove_file(last_segment(home)).unwrap(),
-        "high-water mark says",
+        "high-water mark shows",
     );
     check_damage(
         |home| {
@@ -286,7 +286,7 @@ fn damage_is_refused_with_the_remedy() {
                 fs::remove_file(segment::file_path(home, number)).unwrap();
             }
         },
-        "high-water mark says",
+        "high-water mark shows",
     );
     check_damage(
         |home| fs::remove_file(home.join("mark")).unwrap(),
@@ -302,7 +302,7 @@ fn damage_is_refused_with_the_remedy() {
             let end = written(&path);
             overwrite(&path, end - 20, &[0; 20]);
         },
-        "high-water mark says",
+        "high-water mark shows",
     );
     check_damage(
         |home| {
@@ -312,7 +312,7 @@ fn damage_is_refused_with_the_remedy() {
                 .unwrap();
             file.set_len(segment::HEADER_BYTES + 100).unwrap();
         },
-        "high-water mark says",
+        "high-water mark shows",
     );
 }
 
@@ -333,9 +333,7 @@ fn damage_before_the_mark_moves_is_told_by_later_records() {
     );
     let error = open(copy.path()).unwrap_err();
     assert!(
-        error
-            .to_string()
-            .contains("in the knowledge that it was durable"),
+        error.to_string().contains("shows that it was durable"),
         "{error}"
     );
 }
@@ -629,7 +627,7 @@ fn a_wait_for_room_is_told_once_and_so_is_its_end() {
     // On this thread, where its lines can be read.
     tracing::subscriber::with_default(lines.finish(), || writer.run());
     let told = fs::read_to_string(told.path()).unwrap();
-    for words in ["the disk is full", "has room again"] {
+    for words in ["the disk is full", "space is available again"] {
         assert_eq!(told.matches(words).count(), 1, "{told}");
     }
 }

@@ -128,7 +128,10 @@ impl Writer {
         if let Some(spare) = self.spare.take()
             && let Ok(Err(error)) = spare.join()
         {
-            tracing::warn!(error = error.full_text(), "no spare segment");
+            tracing::warn!(
+                error = error.full_text(),
+                "cannot prepare a spare log segment"
+            );
         }
     }
 
@@ -209,7 +212,7 @@ impl Writer {
         let most = self.options.segment_bytes - HEADER_BYTES;
         if bytes as u64 > most {
             return Err(StoreError::Refused(format!(
-                "a record of {bytes} bytes does not fit a segment, which takes {most}"
+                "a record of {bytes} bytes exceeds the segment capacity of {most}"
             )));
         }
         if self.offset + (self.buffer.len() + bytes) as u64 <= self.size {
@@ -280,7 +283,7 @@ impl Writer {
                     if !std::mem::replace(&mut has_waited, true) {
                         tracing::error!(
                             error = error.full_text(),
-                            "the disk is full: the log waits for room, nothing is acknowledged"
+                            "the disk is full; Raft log writes are blocked and not acknowledged until space is freed"
                         );
                     }
                     std::thread::sleep(FULL_RETRY);
@@ -289,7 +292,7 @@ impl Writer {
             }
         }
         if has_waited {
-            tracing::info!("the disk has room again: the log goes on");
+            tracing::info!("disk space is available again; Raft log writes have resumed");
         }
         let header = Header {
             number: self.number + 1,
@@ -372,7 +375,7 @@ impl Writer {
     fn fail(&mut self, error: StoreError) {
         tracing::error!(
             error = error.full_text(),
-            "the log cannot be written any more"
+            "the Raft log can no longer be written"
         );
         for done in self.waiting.drain(..) {
             done(Err(error.clone()));

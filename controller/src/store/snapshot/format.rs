@@ -54,7 +54,7 @@ pub(super) fn body_length(path: &Path, lead: &[u8; LEAD]) -> Result<usize, Store
     if &lead[..8] != MAGIC {
         return Err(StoreError::damaged(
             path,
-            "it is no snapshot of a Maille controller",
+            "it is not a Maille controller snapshot",
         ));
     }
     let mut rest = &lead[8..];
@@ -70,7 +70,7 @@ pub(super) fn body_length(path: &Path, lead: &[u8; LEAD]) -> Result<usize, Store
         length if length <= LARGEST_HEADER => Ok(length),
         _ => Err(StoreError::damaged(
             path,
-            "its header has an impossible length",
+            "its header has an invalid length",
         )),
     }
 }
@@ -78,9 +78,9 @@ pub(super) fn body_length(path: &Path, lead: &[u8; LEAD]) -> Result<usize, Store
 /// The header from its body and the checksum behind it.
 pub(super) fn decode(path: &Path, body: &[u8], checksum: u32) -> Result<Header, StoreError> {
     if crc32c::crc32c(body) != checksum {
-        return Err(StoreError::damaged(path, "its header has a wrong checksum"));
+        return Err(StoreError::damaged(path, "header checksum mismatch"));
     }
-    decode_body(body).ok_or_else(|| StoreError::damaged(path, "its header is cut short"))
+    decode_body(body).ok_or_else(|| StoreError::damaged(path, "its header is truncated"))
 }
 
 fn decode_body(mut body: &[u8]) -> Option<Header> {

@@ -153,13 +153,13 @@ impl<'a> Walk<'a> {
                 break;
             }
             if length > LARGEST_CHUNK {
-                return Err(self.damaged(format!("chunk {chunks} has an impossible length")));
+                return Err(self.damaged(format!("chunk {chunks} has an invalid length")));
             }
             let expected = self.take_u32()?;
             let mut data = vec![0; length];
             self.take(&mut data)?;
             if checksum(chunks, &data) != expected {
-                return Err(self.damaged(format!("chunk {chunks} has a wrong checksum")));
+                return Err(self.damaged(format!("chunk {chunks} has a checksum mismatch")));
             }
             chunks += 1;
             each(data.into())?;
@@ -171,13 +171,13 @@ impl<'a> Walk<'a> {
         let mut count = [0; 8];
         self.take(&mut count)?;
         if u64::from_le_bytes(count) != chunks {
-            return Err(self.damaged("its number of chunks is wrong".into()));
+            return Err(self.damaged("chunk count mismatch".into()));
         }
         let computed = self.digest.clone().finish();
         let mut sha256 = [0; 32];
         self.take(&mut sha256)?;
         if computed.as_ref() != sha256 {
-            return Err(self.damaged("its SHA-256 is wrong".into()));
+            return Err(self.damaged("SHA-256 mismatch".into()));
         }
         if self
             .input
@@ -185,7 +185,7 @@ impl<'a> Walk<'a> {
             .map_err(|e| StoreError::io("read", self.path, e))?
             != 0
         {
-            return Err(self.damaged("bytes follow its end".into()));
+            return Err(self.damaged("it has trailing data".into()));
         }
         Ok(Inspection {
             header: self.header,
@@ -203,7 +203,7 @@ impl<'a> Walk<'a> {
 
     fn take(&mut self, bytes: &mut [u8]) -> Result<(), StoreError> {
         self.input.read_exact(bytes).map_err(|e| match e.kind() {
-            std::io::ErrorKind::UnexpectedEof => StoreError::damaged(self.path, "it is cut short"),
+            std::io::ErrorKind::UnexpectedEof => StoreError::damaged(self.path, "it is truncated"),
             _ => StoreError::io("read", self.path, e),
         })?;
         self.digest.update(bytes);

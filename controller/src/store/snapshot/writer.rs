@@ -163,7 +163,7 @@ impl Drop for Unpublished {
         if !self.is_published
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "cannot remove an unfinished snapshot; the next start does");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove an unfinished snapshot; it will be removed at the next start");
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn decode(
         )
     };
     if bytes.len() < HEAD {
-        return Err(damaged("is cut short"));
+        return Err(damaged("is truncated"));
     }
     if bytes[0] != FORMAT {
         return Err(StoreError::Format {
@@ -42,7 +42,7 @@ pub(super) fn decode(
     }
     let (head, value) = bytes.split_at(HEAD);
     if head[1..] != checksum(table, key, value).to_le_bytes() {
-        return Err(damaged("has a wrong checksum"));
+        return Err(damaged("has a checksum mismatch"));
     }
     Ok(Bytes::copy_from_slice(value))
 }
@@ -50,7 +50,7 @@ pub(super) fn decode(
 pub(super) fn decode_count(path: &Path, value: &[u8]) -> Result<u64, StoreError> {
     let bytes = value
         .try_into()
-        .map_err(|_| StoreError::damaged(path, "its batch number is cut short"))?;
+        .map_err(|_| StoreError::damaged(path, "its batch number is truncated"))?;
     Ok(u64::from_le_bytes(bytes))
 }
 

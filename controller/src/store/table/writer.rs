@@ -154,7 +154,7 @@ impl Writer {
         let is_full = matches!(self.media.free(&self.path), Ok(free) if free < SPARE);
         let was_full = std::mem::replace(&mut self.is_full, is_full);
         if is_full && !was_full {
-            tracing::warn!(path = %self.path.display(), "the disk is full: the tables wait for room");
+            tracing::warn!(path = %self.path.display(), "the disk is full; database writes are blocked until space is freed");
         }
         !is_full
     }
@@ -200,7 +200,7 @@ impl Writer {
     fn fail(&mut self, error: &StoreError) {
         tracing::error!(
             error = error.full_text(),
-            "the tables cannot be written any more"
+            "the database can no longer be written"
         );
         self.failed = Some(StoreError::Closed(error.full_text()));
         self.pending.clear();
