@@ -51,8 +51,8 @@ impl Callers {
 
     /// The same, for whoever goes on calling on an open stream.
     pub(super) fn who(&self, caller: Option<&Caller>) -> Result<Author, Status> {
-        let caller =
-            caller.ok_or_else(|| Status::internal("the connection does not say who calls"))?;
+        let caller = caller
+            .ok_or_else(|| Status::internal("cannot determine the caller of this connection"))?;
         if let Some(user) = caller.local_user {
             return Ok(Author {
                 name: format!("local user {user}"),
@@ -61,7 +61,8 @@ impl Callers {
         }
         let ends = caller.leaf.as_deref().map(|leaf| leaf.term.not_after);
         if ends.is_some_and(|end| end < now()) {
-            let text = "the certificate of this connection has ended; connect anew";
+            let text =
+                "the client certificate of this connection has expired; reconnect with a valid one";
             return Err(Status::unauthenticated(text));
         }
         if let Some(person) = caller.leaf.as_deref().and_then(Person::of) {
@@ -70,7 +71,7 @@ impl Callers {
         let trust_domain = &*self.trust_domain;
         let refuse = |who: &str| {
             Status::permission_denied(format!(
-                "{who} is no administrator of {trust_domain}; use the directory that `maille-controller init` or `maille-controller admin-certificate` wrote"
+                "{who} is not an administrator of {trust_domain}; use the directory that `maille-controller init` or `maille-controller admin-certificate` wrote"
             ))
         };
         let (Some(leaf), Some(id)) = (&caller.leaf, caller.spiffe_id()) else {
@@ -84,7 +85,7 @@ impl Callers {
         self.admit(leaf, &id)?;
         let grant = Grant::of(leaf).ok_or_else(|| {
             Status::permission_denied(format!(
-                "the certificate of {id} names no role; make another with `maille-controller admin-certificate`"
+                "the certificate of {id} has no role; issue a new one with `maille-controller admin-certificate`"
             ))
         })?;
         Ok(Author {
@@ -100,7 +101,8 @@ impl Callers {
         let revoked = state.mesh().administrator_revocation(id.as_str(), made_at);
         revoked.map_or(Ok(()), |revocation| {
             Err(Status::permission_denied(format!(
-                "this certificate of {id} was revoked: {}. One that is made now is taken: use `maille-controller admin-certificate` on a host that has the secrets",
+                "this certificate of {id} was revoked: {}. Newly issued certificates are accepted: \
+                 run `maille-controller admin-certificate` on a host that has the secrets",
                 revocation.reason
             )))
         })
@@ -109,7 +111,9 @@ impl Callers {
     fn person(&self, person: Person) -> Result<Author, Status> {
         let name = format!("Kubernetes user {}", person.name);
         let Some(rules) = &self.rules else {
-            let why = format!("{name} may do nothing here: this controller asks no Kubernetes");
+            let why = format!(
+                "{name} cannot be authorized: this controller is not connected to Kubernetes"
+            );
             return Err(Status::permission_denied(why));
         };
         let ruled = Ruled {
@@ -151,7 +155,7 @@ impl Author {
     pub(super) fn must_be(&self, role: Role) -> Result<(), Status> {
         match &self.power {
             Power::Granted(grant) if grant.role < role => Err(Status::permission_denied(format!(
-                "{} has the role {}; this takes {role}",
+                "{} has the role {}; this operation requires {role}",
                 self.name, grant.role
             ))),
             _ => Ok(()),
@@ -209,11 +213,11 @@ impl Author {
             return Ok(());
         }
         let where_else = match namespace {
-            "" => "all namespaces at once".to_owned(),
-            name => format!("the namespace {name}"),
+            "" => "all namespaces".to_owned(),
+            name => format!("namespace {name}"),
         };
         Err(Status::permission_denied(format!(
-            "{} reaches {}, not {where_else}",
+            "{} has access to {}, not to {where_else}",
             self.name,
             grant.namespaces.join(", ")
         )))
@@ -292,7 +296,7 @@ impl Ruled {
         // The answer is kept, and with it the name.
         if namespace.len() > NAMESPACE {
             return Err(Status::invalid_argument(format!(
-                "a namespace's name has at most {NAMESPACE} characters"
+                "a namespace name must have at most {NAMESPACE} characters"
             )));
         }
         let question = Question {
@@ -303,7 +307,7 @@ impl Ruled {
         let answer = self.rules.permit(&self.person, question).await;
         answer.map_err(|why| {
             Status::unavailable(format!(
-                "the API server does not say what {} may: {why}; the certificate in the Secret maille-admin is taken without it",
+                "cannot check the permissions of {} with the Kubernetes API server: {why}; the certificate in the Secret maille-admin works without the API server",
                 self.person.name
             ))
         })
@@ -319,7 +323,9 @@ impl Ruled {
         };
         let (verb, resource) = (right.verb, right.resource);
         Err(Status::permission_denied(format!(
-            "{name} may not {verb} {resource}.maille.dev {place}; whoever administers the cluster gives this right, and `kubectl auth can-i {verb} {resource}.maille.dev {flag}` tells whether it is there"
+            "{name} may not {verb} {resource}.maille.dev {place}; ask a cluster administrator for \
+             this permission, and check it with `kubectl auth can-i {verb} {resource}.maille.dev \
+             {flag}`"
         )))
     }
 

@@ -129,8 +129,9 @@ pub(super) fn root_view(root: &Root) -> Result<Certificate, Status> {
 }
 
 fn certificate(der: &Bytes, controller: &str) -> Result<Certificate, Status> {
-    let facts =
-        pki::parse(der).map_err(|failure| Status::data_loss(format!("a certificate {failure}")))?;
+    let facts = pki::parse(der).map_err(|failure| {
+        Status::data_loss(format!("cannot parse a stored certificate: {failure}"))
+    })?;
     Ok(Certificate {
         subject: facts.subject,
         controller: controller.to_owned(),

@@ -102,7 +102,7 @@ impl ClusterCalls for Cluster {
     ) -> Result<TransferLeadershipResponse, Status> {
         let to = (!request.member.is_empty()).then_some(request.member.as_str());
         let leader = self.raft.transfer_leadership(to).await.map_err(refused)?;
-        tracing::info!(leader, %author, "leadership was handed over");
+        tracing::info!(leader, %author, "transferred leadership");
         Ok(TransferLeadershipResponse { leader })
     }
 

@@ -55,7 +55,8 @@ pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
     let bytes = write.encoded_len();
     if bytes > WRITE_BYTES {
         let message = format!(
-            "these objects take {bytes} bytes, and at most {WRITE_BYTES} are written at once, all or none; apply them in parts, services before what names them"
+            "these objects total {bytes} bytes, but one atomic write is limited to {WRITE_BYTES}; \
+             apply them in parts, Services before the objects that refer to them"
         );
         return Err(Status::invalid_argument(message));
     }
@@ -72,7 +73,7 @@ pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
         let kind = one_kind(&request.kind)?;
         if request.name.is_empty() {
             return Err(Status::invalid_argument(
-                "which one? Give a name beside the kind",
+                "the object name is missing; specify a name after the kind",
             ));
         }
         let key = ObjectKey::new(kind, place(kind, &request.namespace, &request.name));
@@ -107,7 +108,7 @@ fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Stat
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     if bytes > TEXT_BYTES {
         let message = format!(
-            "the documents have {bytes} bytes; apply them in parts of at most {TEXT_BYTES}"
+            "the documents total {bytes} bytes; apply them in parts of at most {TEXT_BYTES} bytes"
         );
         return Err(Status::invalid_argument(message));
     }
@@ -121,7 +122,7 @@ fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Stat
     }
     if reading.objects.is_empty() {
         return Err(Status::invalid_argument(
-            "there is no object in what was given; check the file",
+            "the input contains no objects; check the file",
         ));
     }
     Ok((
@@ -220,7 +221,7 @@ fn refused(mut problems: Vec<Problem>) -> Status {
     let count = problems.len();
     let message = match problems.as_slice() {
         [only] => only.to_string(),
-        [first, ..] => format!("{count} problems; the first: {first}"),
+        [first, ..] => format!("{count} validation errors; the first: {first}"),
         [] => "nothing was written".to_owned(),
     };
     let problems = problems

@@ -64,7 +64,7 @@ pub async fn serve(
         .serve_with_incoming_shutdown(connections, stopping.cancelled_owned());
     stage.vital("admin", async move {
         if let Err(failure) = server.await {
-            error!(%failure, "the admin port failed");
+            error!(%failure, "the admin API server failed");
         }
     });
     let stopping = stage.stopping();
@@ -75,7 +75,7 @@ pub async fn serve(
             error!(%failure, "the local admin socket failed");
         }
     });
-    info!(socket, "the admin API is there");
+    info!(socket, "the admin API is listening");
     Ok(())
 }
 

@@ -26,13 +26,13 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LocalError {
     /// A process answers there.
-    #[error("another process listens at {path}; give each controller its own adminSocket")]
+    #[error("another process is listening on {path}; give each controller its own adminSocket")]
     Taken {
         /// Where.
         path: PathBuf,
     },
     /// Something that is no socket stands there, or the directory refuses.
-    #[error("cannot listen at {path}")]
+    #[error("cannot listen on {path}")]
     Listen {
         /// Where.
         path: PathBuf,
@@ -94,7 +94,7 @@ impl LocalListener {
                     }
                     Ok(None) => {}
                     Err(failure) => {
-                        warn!(%failure, "could not accept at the local admin socket");
+                        warn!(%failure, "cannot accept a connection on the local admin socket");
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }
@@ -107,7 +107,7 @@ impl LocalListener {
 impl Drop for LocalListener {
     fn drop(&mut self) {
         if let Err(failure) = remove_socket(&self.path) {
-            warn!(path = %self.path.display(), %failure, "could not remove the local admin socket");
+            warn!(path = %self.path.display(), %failure, "cannot remove the local admin socket");
         }
     }
 }
@@ -117,7 +117,7 @@ fn remove_socket(path: &Path) -> io::Result<()> {
     if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "what stands there is no socket",
+            "the path exists and is not a socket",
         ));
     }
     std::fs::remove_file(path)
@@ -128,7 +128,7 @@ fn admit(socket: UnixStream) -> io::Result<Option<LocalConnection>> {
     if user != 0 && user != rustix::process::geteuid().as_raw() {
         warn!(
             user,
-            "refused a user at the local admin socket; only root may use it"
+            "rejected a connection to the local admin socket; only root and the controller's user may use it"
         );
         return Ok(None);
     }

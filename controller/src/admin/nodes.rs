@@ -29,7 +29,7 @@ impl NodeChoice {
     /// One cannot be honoured: by metadata, without case, without a pattern that is known, or with one that is none.
     pub(super) fn of(matchers: &[NodeMatcher]) -> Result<Self, Status> {
         if matchers.len() > MATCHERS {
-            return Err(refused(&format!("at most {MATCHERS} are taken")));
+            return Err(refused(&format!("at most {MATCHERS} matchers are allowed")));
         }
         matchers
             .iter()
@@ -53,13 +53,13 @@ impl NodeChoice {
 fn pattern(matcher: &NodeMatcher) -> Result<Pattern, Status> {
     if !matcher.node_metadatas.is_empty() {
         return Err(refused(
-            "metadata is what a client says of itself; match by node_id",
+            "matching by metadata is not supported, because clients report it themselves; match by node_id",
         ));
     }
     let id = matcher.node_id.clone().unwrap_or_default();
     if id.ignore_case {
         return Err(refused(
-            "names are compared with case: leave ignore_case out",
+            "ignore_case is not supported; node IDs are case-sensitive",
         ));
     }
     match id.match_pattern {
@@ -73,7 +73,9 @@ fn pattern(matcher: &NodeMatcher) -> Result<Pattern, Status> {
                 .map(Pattern::Regex)
                 .map_err(|error| refused(&error.to_string()))
         }
-        None => Err(refused("node_id wants exact, prefix, suffix or safe_regex")),
+        None => Err(refused(
+            "node_id requires exact, prefix, suffix or safe_regex",
+        )),
     }
 }
 

@@ -41,7 +41,7 @@ impl Subject {
         if text.starts_with("spiffe://") {
             let id = text.parse();
             return id.map(Self::Identity).map_err(|wrong| {
-                Status::invalid_argument(format!("{text:.200} is no SPIFFE id: {wrong}"))
+                Status::invalid_argument(format!("{text:.200} is not a valid SPIFFE ID: {wrong}"))
             });
         }
         // As OpenSSL writes it, too.
@@ -52,7 +52,9 @@ impl Subject {
             // No certificate has the number 0 (RFC 5280, section 4.1.2.2), and revoked identities have none.
             1..=40 if is_hex(&hex) && !serial.is_empty() => Ok(Self::Serial(serial)),
             _ => Err(Status::invalid_argument(format!(
-                "{text:.200} is neither a certificate's SHA-256 (64 hex digits) nor its serial number, which `maille ca log -o wide` shows, nor a SPIFFE id (spiffe://<trust domain>/ns/<namespace>/sa/<service account>)"
+                "{text:.200} is not a certificate's SHA-256 (64 hex digits), a serial number (see \
+                 `maille ca log -o wide`) or a SPIFFE ID (spiffe://<trust \
+                 domain>/ns/<namespace>/sa/<service account>)"
             ))),
         }
     }
@@ -83,13 +85,15 @@ impl Revocations {
             certificate if request.lifetime_seconds == 0 => self.of_record(&state, &certificate)?,
             _ => {
                 return Err(Status::invalid_argument(
-                    "a certificate is refused for as long as it could be of use; only an identity is for a time",
+                    "only an identity can be revoked for a limited time; a certificate stays revoked for as long as it could be used",
                 ));
             }
         };
         if wanted.spiffe_id == controller_identity(state.mesh().trust_domain()) {
             return Err(Status::invalid_argument(
-                "that is a controller's; no sidecar could be told of it any more. Take the controller out with `maille members remove`: it gets no further certificate",
+                "cannot revoke the controllers' identity or certificates, because sidecars could \
+                 no longer receive updates. Remove the controller with `maille members remove` \
+                 instead: it then gets no new certificate",
             ));
         }
         wanted.reason = request.reason.trim().to_owned();
@@ -168,7 +172,9 @@ fn identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation, St
     let own = state.mesh().trust_domain();
     if id.trust_domain() != own {
         return Err(Status::invalid_argument(format!(
-            "{id} is nobody of this mesh: a workload is spiffe://{own}/ns/<namespace>/sa/<service account>, an administrator spiffe://{own}/admin/<name>"
+            "{id} is not an identity of this mesh: a workload is \
+             spiffe://{own}/ns/<namespace>/sa/<service account>, and an administrator is \
+             spiffe://{own}/admin/<name>"
         )));
     }
     Ok(Revocation {
@@ -187,18 +193,20 @@ fn record<'a>(state: &'a State, subject: &Subject) -> Result<&'a IssuanceRecord,
     let mut records = state.issuance().records_from(0);
     let (what, found) = match subject {
         Subject::Serial(serial) => (
-            format!("the serial number {serial}"),
+            format!("serial number {serial}"),
             records.find(|record| record.serial == *serial),
         ),
         Subject::Digest(digest) => (
-            format!("the SHA-256 {digest}"),
+            format!("SHA-256 {digest}"),
             records.find(|record| hex::encode(&record.leaf_sha256) == *digest),
         ),
         Subject::Identity(id) => (id.to_string(), None),
     };
     found.map(|record| &**record).ok_or_else(|| {
         Status::not_found(format!(
-            "no certificate with {what} is on record; `maille ca log -o wide` shows those that are. One that has ended may still be renewed for a while: revoke its identity to keep it out"
+            "no certificate with {what} is on record; list certificates with `maille ca log -o \
+             wide`. An expired certificate cannot be revoked, but can still be renewed for a \
+             while: revoke its identity instead"
         ))
     })
 }
@@ -210,7 +218,7 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
         let tokens = unused_tokens(state, &revocation.spiffe_id);
         if !tokens.is_empty() {
             warnings.push(format!(
-                "join tokens that {} has made are still good: {}; take them back with `maille token revoke`",
+                "join tokens created by {} are still valid: {}; revoke them with `maille token revoke`",
                 revocation.spiffe_id,
                 tokens.join(", ")
             ));
@@ -227,10 +235,10 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
         let successors = successors(state, revocation);
         if !successors.is_empty() {
             warnings.push(format!(
-                "it was renewed before: {} of the same holder still good, by serial number {}; revoke those too, or {}",
+                "this certificate was already renewed, and {} still valid (serial number {}); revoke each of them too, or revoke the identity {}",
                 match successors.len() {
-                    1 => "one certificate is".to_owned(),
-                    several => format!("{several} certificates are"),
+                    1 => "1 newer certificate is".to_owned(),
+                    several => format!("{several} newer certificates are"),
                 },
                 successors.join(", "),
                 revocation.spiffe_id
@@ -239,14 +247,16 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
         let grpc = programs(MeshMode::Grpc);
         if grpc > 0 {
             warnings.push(format!(
-                "gRPC programs know identities and no certificates: {grpc} of them still take it. Revoke {} to keep it out there",
+                "proxyless gRPC apps ({grpc} in this mesh) check identities, not certificates, and still accept this certificate. Revoke {} to block it there",
                 revocation.spiffe_id
             ));
         }
     }
     if programs(MeshMode::Envoy) > 0 {
         warnings.push(
-            "an Envoy cannot end one client's connections alone: opaque ones and WebSockets of all clients end at the Envoys of this mesh within their drain time"
+            "Envoy cannot close the connections of a single client: the Envoy sidecars of this \
+             mesh close the opaque TCP and WebSocket connections of all clients within their drain \
+             time"
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! What each call takes: a role in a certificate, or a right by Kubernetes' rules. `docs/access.md` has the same table for people.
+//! What each call takes: a role in a certificate, or a right by Kubernetes' rules. `docs/guides/admin-access.md` has the same table for people.
 
 use crate::language::kind;
 use crate::model::Kind;

@@ -148,9 +148,9 @@ impl Rollouts {
         }
         let under_way = state.mesh().rollout();
         let id = match (request.id, under_way) {
-            (0, None) => return Err(Status::not_found("no rollout is under way")),
+            (0, None) => return Err(Status::not_found("no rollout is in progress")),
             (id, None) => {
-                let text = format!("there is no rollout {id}: it is over");
+                let text = format!("rollout {id} is not in progress");
                 return Err(Status::not_found(text));
             }
             (0, Some(rollout)) => rollout.id(),
@@ -171,7 +171,7 @@ impl Rollouts {
         match request.step() {
             Step::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "which step: widen, finish or abort?",
+                    "the rollout step is missing; specify widen, finish or abort",
                 ));
             }
             Step::Finish => command.set_step(RolloutStep::Finish),
@@ -292,7 +292,7 @@ fn check_share(share: u32) -> Result<(), Status> {
         return Ok(());
     }
     let text = format!(
-        "a stage reaches 1 to 99 percent of the clients, not {share}; to reach all, finish the rollout"
+        "a stage must cover 1 to 99 percent of the clients, not {share}; to reach all clients, finish the rollout"
     );
     Err(Status::invalid_argument(text))
 }

@@ -428,21 +428,18 @@ async fn a_role_and_its_namespaces_bound_what_may_be_asked() {
     says(get("viewer", "shop,bench", "bench").await, LET_IN);
     says(
         get("viewer", "shop,bench", "other").await,
-        "reaches shop, bench, not the namespace other",
+        "has access to shop, bench, not to namespace other",
     );
-    says(
-        get("viewer", "shop", "").await,
-        "not all namespaces at once",
-    );
+    says(get("viewer", "shop", "").await, "not to all namespaces");
     says(
         apply("viewer").await,
-        "has the role viewer; this takes editor",
+        "has the role viewer; this operation requires editor",
     );
     assert_eq!(apply("editor").await, Ok(()));
-    says(save("editor").await, "this takes admin");
+    says(save("editor").await, "this operation requires admin");
     says(save("admin").await, LET_IN);
-    says(get("owner", "", "").await, "names no role");
-    says(get("admin", "shop", "shop").await, "names no role");
+    says(get("owner", "", "").await, "has no role");
+    says(get("admin", "shop", "shop").await, "has no role");
 
     let unseen = async |namespaces: &str| {
         let request = from(AwaitLiveRequest::default(), caller("viewer", namespaces));

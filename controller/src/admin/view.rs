@@ -272,7 +272,7 @@ fn policy(mesh: &Mesh, name: &Name, entry: &Entry<AuthorizationPolicySpec>) -> S
             (target_text(target), found.unwrap_or_default())
         }
         (None, None) => (
-            "all of the namespace".to_owned(),
+            "entire namespace".to_owned(),
             workloads_of(mesh, &name.namespace),
         ),
     };
@@ -282,7 +282,7 @@ fn policy(mesh: &Mesh, name: &Name, entry: &Entry<AuthorizationPolicySpec>) -> S
         .collect();
     Shown {
         cells: vec![
-            ("for", target),
+            ("target", target),
             (
                 "action",
                 match spec.audit {

@@ -24,13 +24,13 @@ pub struct Account {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AccountError {
     /// No Kubernetes belongs to this mesh.
-    #[error("this mesh has no Kubernetes; use a join token")]
+    #[error("this mesh is not connected to Kubernetes; use a join token")]
     None,
     /// It is not good.
-    #[error("the service account's token is refused: {0}")]
+    #[error("the service account token was rejected: {0}")]
     Refused(String),
     /// It is good, and of somebody who may not use it so.
-    #[error("the service account's token proves {proved}, not {claimed}")]
+    #[error("the service account token belongs to {proved}, not {claimed}")]
     Another {
         /// Whom it proves.
         proved: String,
@@ -38,10 +38,10 @@ pub enum AccountError {
         claimed: String,
     },
     /// Its namespace is one of hosts: who is whom there is said by join tokens.
-    #[error("the namespace `{0}` does not belong to Kubernetes; use a join token")]
+    #[error("namespace `{0}` is not managed by Kubernetes; use a join token")]
     Namespace(String),
     /// The issuer does not answer.
-    #[error("nobody can say whose the service account's token is: {0}")]
+    #[error("cannot verify the service account token: {0}")]
     Unavailable(String),
 }
 

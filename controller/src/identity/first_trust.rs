@@ -32,14 +32,14 @@ const ANSWER: Duration = Duration::from_secs(15);
 pub enum FirstTrustError {
     /// The token names nobody to ask.
     #[error(
-        "the join token names no controllers; make a new one with `maille token create --controller`"
+        "the join token lists no controllers; create a new one with `maille token create --controller`"
     )]
     Nobody,
     /// The cluster refused.
     #[error("{}", .0.message())]
     Refused(Status),
     /// None of the controllers could be asked.
-    #[error("no controller handed out the secrets; the last one asked was {controller}")]
+    #[error("no controller returned the secrets; the last one tried was {controller}")]
     Unreachable {
         /// `host:port`.
         controller: String,
@@ -51,7 +51,8 @@ pub enum FirstTrustError {
 /// The whole mesh answered with roots that are not the token's.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "its trust roots are not those that the join token names (wrong roots' hash): it is another mesh's controller, or the token is older than the last rotation"
+    "the controller's trust roots do not match the join token (root hash mismatch): the controller \
+     belongs to another mesh, or the token predates the last root rotation"
 )]
 struct WrongRoots;
 

@@ -36,7 +36,8 @@ pub enum IssueError {
     Lapsed(#[from] LapsedError),
     /// Nobody says who asks.
     #[error(
-        "nothing says who asks: send a join token or a service account's token for the first certificate, or connect with the current certificate to renew it"
+        "the request has no credentials: send a join token or a service account token for the \
+         first certificate, or connect with the current certificate to renew it"
     )]
     Nobody,
     /// The certificate is not one that can be renewed.
@@ -44,12 +45,12 @@ pub enum IssueError {
     NotRenewable(String),
     /// The certificate was made for a pod that is not there.
     #[error(
-        "the certificate was made for the pod {0}, which is gone; a pod that is there proves itself by its service account's token"
+        "the certificate was issued for pod {0}, which no longer exists; a running pod must authenticate with its service account token"
     )]
     Gone(String),
     /// The request names somebody else than who sends it.
     #[error(
-        "{own} ({reason}) asks for a certificate that names {asked:?}, and nobody gets another's identity; leave that name out of the request, or ask with a token that grants it"
+        "{own} ({reason}) requested a certificate for {asked:?}, which is another identity; remove that name from the request, or use a token that grants it"
     )]
     Another {
         /// Who asks.
@@ -60,13 +61,13 @@ pub enum IssueError {
         asked: String,
     },
     /// A field is too long.
-    #[error("`workload` is no `<namespace>/<name>` of at most {0} characters")]
+    #[error("`workload` must be `<namespace>/<name>` with at most {0} characters")]
     Workload(usize),
     /// This controller cannot sign now.
     #[error("this controller cannot issue certificates: {0}")]
     NotIssuing(String),
     /// The record could not be written.
-    #[error("the certificate could not be put on record: {0}")]
+    #[error("cannot record the certificate in the issuance log: {0}")]
     Agreement(#[from] AgreementError),
     /// The record was refused.
     #[error("{0}")]
@@ -75,13 +76,13 @@ pub enum IssueError {
     #[error("{0}")]
     Revoked(String),
     /// Too many wait.
-    #[error("too many certificates are being issued at once; ask again in a second")]
+    #[error("too many certificates are being issued at once; retry in a second")]
     Busy,
     /// Whoever asks has had many.
     #[error(transparent)]
     TooOften(#[from] TooOften),
     /// Signing failed.
-    #[error("the certificate could not be signed: {0}")]
+    #[error("cannot sign the certificate: {0}")]
     Sign(String),
 }
 
@@ -152,7 +153,7 @@ pub(super) fn draft(
     // Its record would keep all later ones in the state until that day, and an old root with them.
     if agreed != 0 && now > agreed + ISSUER_LIFETIME {
         return Err(IssueError::NotIssuing(
-            "its clock is days ahead of the time that is agreed on; let a time service set it"
+            "its clock is days ahead of the cluster's time; synchronize it, for example with NTP"
                 .to_owned(),
         ));
     }
@@ -162,7 +163,7 @@ pub(super) fn draft(
     };
     if term.not_after <= now {
         return Err(IssueError::NotIssuing(
-            "its issuing certificate has ended".to_owned(),
+            "its issuing certificate has expired".to_owned(),
         ));
     }
     let names = Names {

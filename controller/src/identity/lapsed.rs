@@ -14,17 +14,17 @@ use crate::model::State;
 use crate::pki::{self, Facts};
 
 /// What helps whoever is refused.
-const REMEDY: &str = "make a new join token with `maille token create`";
+const REMEDY: &str = "create a new join token with `maille token create`";
 
 /// Why a certificate that has ended is of no use any more.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LapsedError {
     /// Its chain was never good, or somebody else has its key.
-    #[error("the certificate that has ended proves nothing: {0}; {REMEDY}")]
+    #[error("cannot verify the expired certificate: {0}; {REMEDY}")]
     Proof(String),
     /// Too late.
     #[error(
-        "the certificate ended {ago:#} ago, and one is renewed for {most:#} after its end (`renewExpiredFor`); {REMEDY}"
+        "the certificate expired {ago:#} ago, but can be renewed for only {most:#} after expiry (`renewExpiredFor`); {REMEDY}"
     )]
     Late {
         /// Since when.
@@ -33,7 +33,7 @@ pub enum LapsedError {
         most: SignedDuration,
     },
     /// It is another workload's.
-    #[error("the certificate that has ended is that of {proved:?}, not of {claimed:?}; {REMEDY}")]
+    #[error("the expired certificate belongs to {proved:?}, not {claimed:?}; {REMEDY}")]
     Another {
         /// Whose it is.
         proved: String,
@@ -42,7 +42,9 @@ pub enum LapsedError {
     },
     /// Somebody goes on with a newer one.
     #[error(
-        "the certificate has ended, and {workload:?} has a newer one, {serial}, which is good until {until}: this may be a copy of its disk. If nobody has that one, wait for its end, or {REMEDY}"
+        "the certificate has expired, and {workload:?} has a newer one, {serial}, which is valid \
+         until {until}: this may be a copy of that workload's disk. If the newer certificate is \
+         lost, wait until it expires, or {REMEDY}"
     )]
     Superseded {
         /// Whose.
@@ -76,7 +78,7 @@ pub(super) fn prove(
     let chain: Vec<_> = chain.collect();
     let (leaf, issuers) = chain
         .split_first()
-        .ok_or_else(|| unproved(&"it was not sent"))?;
+        .ok_or_else(|| unproved(&"the certificate chain is empty"))?;
     let facts = pki::parse(leaf).map_err(|failure| unproved(&failure))?;
     tls.trusted_at(leaf, issuers, facts.term.not_after)
         .map_err(|failure| unproved(&failure))?;
@@ -84,7 +86,7 @@ pub(super) fn prove(
         .and_then(|leaf| {
             leaf.verify_signature(ECDSA_P256_SHA256, &signed(request), &lapsed.signature)
         })
-        .map_err(|_| unproved(&"the request is not signed by its key"))?;
+        .map_err(|_| unproved(&"the request is not signed by the certificate's key"))?;
     Ok(facts)
 }
 

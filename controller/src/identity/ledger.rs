@@ -84,7 +84,7 @@ impl Ledger {
             .map_err(|_| IssueError::Busy)?;
         answer
             .await
-            .unwrap_or_else(|_| Err(IssueError::NotIssuing("it is stopping".to_owned())))
+            .unwrap_or_else(|_| Err(IssueError::NotIssuing("it is shutting down".to_owned())))
     }
 }
 

@@ -15,13 +15,13 @@ const POINT: usize = 65;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// Too long, or no PKCS#10.
-    #[error("the certificate request is no PKCS#10 in DER of at most {MAX_REQUEST} bytes")]
+    #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_REQUEST} bytes")]
     Format,
     /// Another kind of key.
-    #[error("the certificate request is for another kind of key; make one on P-256 (prime256v1)")]
+    #[error("the certificate request has an unsupported key type; use a P-256 (prime256v1) key")]
     Key,
     /// The signature is not by the key.
-    #[error("the certificate request is not signed by the key that it names")]
+    #[error("the certificate request is not signed by its own key")]
     Proof,
 }
 

@@ -19,7 +19,7 @@ const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
     /// A file cannot be read.
-    #[error("cannot read the root's file {path}")]
+    #[error("cannot read the root CA file {path}")]
     Read {
         /// Which.
         path: PathBuf,
@@ -27,7 +27,7 @@ pub enum RootError {
         source: std::io::Error,
     },
     /// The files do not make a root.
-    #[error("the root in {path} cannot be used: {reason}")]
+    #[error("cannot use the root CA in {path}: {reason}")]
     Unfit {
         /// Which file.
         path: PathBuf,
@@ -36,11 +36,11 @@ pub enum RootError {
     },
     /// The cluster has none yet.
     #[error(
-        "the cluster has no root yet; the leader makes it within seconds of the first election"
+        "the cluster has no root CA yet; the leader creates it within seconds of the first election"
     )]
     None,
     /// The key is not the certificate's.
-    #[error("the sealed root key does not belong to the active root")]
+    #[error("the sealed root key does not match the active root certificate")]
     OtherKey,
     /// Sealing failed.
     #[error(transparent)]
@@ -142,19 +142,19 @@ fn bring(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootEr
     if !facts.is_ca {
         return Err(unfit(
             &files.certificate,
-            "it may not sign issuing certificates; its basicConstraints must have CA, and no pathlen of 0".to_owned(),
+            "it cannot sign issuing certificates; its basicConstraints must have CA:TRUE and must not have a pathlen of 0".to_owned(),
         ));
     }
     if facts.key_sha256 != pki::fingerprint(key.public_info()) {
         return Err(unfit(
             &files.key,
-            "it is not the certificate's key".to_owned(),
+            "the key does not match the certificate".to_owned(),
         ));
     }
     if facts.term.not_after < now() + super::authority::ISSUER_LIFETIME {
         return Err(unfit(
             &files.certificate,
-            "it ends within three days".to_owned(),
+            "it expires within three days".to_owned(),
         ));
     }
     Ok((certificate, key))

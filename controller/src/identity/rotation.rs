@@ -21,20 +21,23 @@ const CLOCKS: i64 = 30;
 pub enum RotationError {
     /// One at a time.
     #[error(
-        "the mesh changes its root already; `maille ca rotation` shows how far it is. The next change can begin after it"
+        "a root rotation is already in progress; follow it with `maille ca rotation`, and start the next one after it finishes"
     )]
     UnderWay,
     /// Nothing was begun.
-    #[error("the mesh does not change its root; there is nothing to take back")]
+    #[error("no root rotation is in progress, so there is nothing to cancel")]
     Nothing,
     /// The new root has signed.
     #[error(
-        "the new root is trusted everywhere and signs already, so it cannot be taken back; `maille ca rotate` brings another one once the old one is gone"
+        "cannot cancel the rotation: the new root is already trusted everywhere and signs \
+         certificates; once the old root is retired, run `maille ca rotate` to replace the new one"
     )]
     Signing,
     /// The files were not changed.
     #[error(
-        "this mesh has brought its root along, and the files that `root` names in this controller's configuration still hold the one that it has; put the next one there, and ask again"
+        "this mesh uses an imported root CA, and the files under `root` in this controller's \
+         configuration still contain the current root; replace them with the next root, and try \
+         again"
     )]
     SameFiles,
     /// A root could not be made, read or opened.

@@ -24,7 +24,8 @@ const KEY: usize = 32;
 pub enum SealError {
     /// The state names another key-encryption key.
     #[error(
-        "the sealed secrets were wrapped by the key-encryption key {theirs}, and this controller has {ours}; put the cluster's own `kek` into its secrets directory"
+        "the sealed secrets were encrypted with the key-encryption key {theirs}, but this \
+         controller has {ours}; copy the cluster's `kek` into its secrets directory"
     )]
     OtherKek {
         /// What wrapped them.
@@ -37,11 +38,11 @@ pub enum SealError {
     Missing(String),
     /// Wrong key, another cluster's secret, or changed bytes: an authenticated cipher cannot tell which.
     #[error(
-        "the sealed secret `{0}` does not open: it was changed, swapped with another, or is of a newer format"
+        "cannot decrypt the sealed secret `{0}`: it was modified, was swapped with another, or has a newer format"
     )]
     Damaged(String),
     /// The cipher refused to work.
-    #[error("the sealed secret `{0}` could not be encrypted")]
+    #[error("cannot encrypt the sealed secret `{0}`")]
     Encrypt(String),
 }
 

@@ -45,7 +45,7 @@ impl Identity for IdentityService {
         let state = self.authority.agreement().state().borrow().clone();
         if state.mesh().roots().is_empty() {
             return Err(Status::unavailable(
-                "the mesh has no root yet; ask again in a second",
+                "the mesh has no root CA yet; retry in a second",
             ));
         }
         Ok(Response::new(BundleResponse {
@@ -70,7 +70,7 @@ impl Identity for IdentityService {
         };
         let remote = caller.as_ref().and_then(|caller| caller.remote);
         let certified = self.authority.certify(asking).await.map_err(|refusal| {
-            info!(?remote, workload = message.workload, %refusal, "no certificate");
+            info!(?remote, workload = message.workload, %refusal, "cannot issue a certificate");
             status(&refusal)
         })?;
         Ok(Response::new(CertifyResponse {
@@ -109,12 +109,12 @@ impl Identity for IdentityService {
             Ok((token, secrets)) => {
                 info!(
                     ?remote,
-                    token, "handed the cluster's secrets to a new controller"
+                    token, "sent the cluster secrets to a joining controller"
                 );
                 Ok(Response::new(secrets))
             }
             Err(refusal) => {
-                warn!(?remote, %refusal, "refused the cluster's secrets");
+                warn!(?remote, %refusal, "rejected a request for the cluster secrets");
                 Err(handout_status(&refusal))
             }
         }

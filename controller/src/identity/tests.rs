@@ -286,17 +286,17 @@ async fn a_current_certificate_renews_and_others_do_not() {
     };
     refused(
         named("spiffe://other/ns/shop/sa/web"),
-        "no workload of this mesh",
+        "not a workload of this mesh",
     )
     .await;
     refused(
         named("spiffe://mesh.local/admin/ada"),
-        "no workload of this mesh",
+        "not a workload of this mesh",
     )
     .await;
     refused(
         named(&controller_identity("mesh.local")),
-        "a controller makes its own",
+        "controllers issue their own",
     )
     .await;
     site.supervisor.stop().await;

@@ -27,7 +27,7 @@ pub enum TokenError {
     #[error(transparent)]
     Unfit(#[from] UnfitToken),
     /// Too late.
-    #[error("the join token {id} expired {ago} s ago; make a new one with `maille token create`")]
+    #[error("the join token {id} expired {ago} s ago; create a new one with `maille token create`")]
     Expired {
         /// Which.
         id: String,
@@ -36,7 +36,9 @@ pub enum TokenError {
     },
     /// Used before.
     #[error(
-        "the join token {id} was used already (by {by}); a token is good once. Make a new one with `maille token create`, and if nobody used it knowingly, revoke that certificate"
+        "the join token {id} was already used (by {by}), and tokens are single-use. Create a new \
+         one with `maille token create`. If that use was unexpected, revoke the certificate that \
+         it obtained"
     )]
     Used {
         /// Which.
@@ -46,7 +48,9 @@ pub enum TokenError {
     },
     /// Made for other roots.
     #[error(
-        "the join token {0} names other trust roots than this mesh has (wrong roots' hash): it is another mesh's, or older than the last rotation. Make a new one with `maille token create`"
+        "the join token {0} does not match this mesh's trust roots (root hash mismatch): it \
+         belongs to another mesh, or predates the last root rotation. Create a new one with \
+         `maille token create`"
     )]
     Roots(String),
     /// What is asked for cannot be granted.
@@ -77,7 +81,7 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
         .collect();
     if roots.is_empty() {
         return Err(TokenError::Request(
-            "the cluster has no root yet, so nothing could be joined; try again in a second"
+            "cannot create a join token: the cluster has no root CA yet; retry in a second"
                 .to_owned(),
         ));
     }
@@ -86,7 +90,7 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
         given if given <= MAX_LIFETIME => given,
         given => {
             return Err(TokenError::Request(format!(
-                "a lifetime of {given} s is too long; 30 days is the most"
+                "a lifetime of {given} s is too long; the maximum is 30 days"
             )));
         }
     };
@@ -97,7 +101,7 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
         TokenPurpose::Controller => String::new(),
         TokenPurpose::Unspecified => {
             return Err(TokenError::Request(
-                "say what the token is for: a workload or a controller".to_owned(),
+                "the token's purpose is missing; specify a workload or a controller".to_owned(),
             ));
         }
     };
@@ -131,7 +135,7 @@ fn granted_identity(
     let id = SpiffeId::workload(&domain, namespace, service_account).map_err(refused)?;
     if id.as_str() == controller_identity(domain.as_str()) {
         return Err(TokenError::Request(format!(
-            "{id} is the controllers' own identity; choose another namespace or service account"
+            "{id} is reserved for the controllers; choose another namespace or service account"
         )));
     }
     Ok(id.to_string())

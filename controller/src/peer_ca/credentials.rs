@@ -106,7 +106,7 @@ impl PeerTls {
                 if !failure.is_empty() && failure != last_failure {
                     warn!(
                         failure,
-                        "cannot renew the peer certificate; the old one is kept"
+                        "cannot renew the peer certificate; keeping the current one"
                     );
                 }
                 last_failure = failure;
@@ -123,7 +123,7 @@ impl PeerTls {
         }
         let secrets = Secrets::load(&self.inner.directory)?;
         self.inner.renew(&secrets, now)?;
-        debug!("made a new peer certificate");
+        debug!("renewed the peer certificate");
         Ok(())
     }
 }

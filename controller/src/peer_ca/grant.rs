@@ -72,14 +72,16 @@ impl Grant {
     pub(super) fn check(&self) -> Result<(), String> {
         if self.role == Role::Admin && !self.namespaces.is_empty() {
             return Err(
-                "the role `admin` reaches every namespace: leave `--namespace` out, or grant `editor`"
+                "the role `admin` applies to all namespaces; omit `--namespace`, or use the role `editor`"
                     .to_owned(),
             );
         }
         let label = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let wrong = |name: &&String| name.is_empty() || !name.chars().all(label);
         match self.namespaces.iter().find(wrong) {
-            Some(name) => Err(format!("`{name}` is no namespace: use a–z, 0–9 and `-`")),
+            Some(name) => Err(format!(
+                "`{name}` is not a valid namespace: use a–z, 0–9 and `-`"
+            )),
             None => Ok(()),
         }
     }

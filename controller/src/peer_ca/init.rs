@@ -21,7 +21,7 @@ const ADMIN_LIFETIME: i64 = 365 * 86_400;
 pub enum InitError {
     /// Something is there already.
     #[error(
-        "{path} exists and is not empty; init never overwrites. Use what is there, or name another directory"
+        "{path} exists and is not empty; init never overwrites files. Use the existing files, or choose another directory"
     )]
     Exists {
         /// What exists.
@@ -36,14 +36,14 @@ pub enum InitError {
         source: io::Error,
     },
     /// The administrator's name does not fit a SPIFFE id.
-    #[error("`{name}` is no administrator's name: use a–z, A–Z, 0–9, `.`, `-` and `_`")]
+    #[error("`{name}` is not a valid administrator name: use a–z, A–Z, 0–9, `.`, `-` and `_`")]
     AdminName {
         /// What was given.
         name: String,
     },
     /// The trust domain does not fit a SPIFFE id.
     #[error(
-        "`{domain}` is no trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"
+        "`{domain}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"
     )]
     TrustDomain {
         /// What was given.

@@ -54,7 +54,7 @@ pub fn person_certificate(
     if text.len() > LARGEST {
         let (bytes, name) = (text.len(), &person.name);
         return Err(InitError::Grant(format!(
-            "{name} has groups of {bytes} bytes; a certificate has room for {LARGEST}"
+            "the groups of {name} total {bytes} bytes, but a certificate can hold at most {LARGEST}"
         )));
     }
     let names = Names {

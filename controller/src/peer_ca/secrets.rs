@@ -17,7 +17,9 @@ use crate::pki::{self, P256Key};
 pub enum SecretsError {
     /// There is none.
     #[error(
-        "there are no secrets at {path}: make them once with `maille-controller init`, then copy the directory to each controller's host; one that joins by joinTokenFile fetches them itself"
+        "no secrets found at {path}: create them once with `maille-controller init`, then copy the \
+         directory to each controller's host; a controller that joins with joinTokenFile fetches \
+         them automatically"
     )]
     Missing {
         /// Where they were looked for.
@@ -25,7 +27,8 @@ pub enum SecretsError {
     },
     /// They are another user's.
     #[error(
-        "{path} is closed to the user {user}, who runs this; give the directory to the controller's user, with Debian packages by `chown -R maille: {directory}`"
+        "cannot read {path} as user {user}: permission denied; make the controller's user the \
+         owner of the directory (with the Debian packages: `chown -R maille: {directory}`)"
     )]
     Closed {
         /// What cannot be read.
@@ -44,7 +47,7 @@ pub enum SecretsError {
         source: io::Error,
     },
     /// Others on this host could read a secret.
-    #[error("{path} has mode {mode:04o}, so others can read it; run `chmod 0400 {path}`")]
+    #[error("{path} has mode {mode:04o}, so other users can read it; run `chmod 0400 {path}`")]
     Open {
         /// Which.
         path: PathBuf,
@@ -53,7 +56,7 @@ pub enum SecretsError {
     },
     /// A file does not hold what its name says.
     #[error(
-        "{path} is damaged ({reason}); copy the secrets directory again from another controller or from your backup"
+        "{path} is corrupt ({reason}); copy the secrets directory again from another controller or from your backup"
     )]
     Damaged {
         /// Which.
@@ -115,7 +118,7 @@ impl Secrets {
         if signer.key_sha256 != pki::fingerprint(key.public_info()) {
             return Err(damaged(
                 &key_path,
-                "it is not the key of the first certificate in peer-ca.crt",
+                "the key does not match the first certificate in peer-ca.crt",
             ));
         }
         let kek_path = directory.join(names::KEK);
@@ -123,13 +126,13 @@ impl Secrets {
         let kek: [u8; 32] = kek.as_slice().try_into().map_err(|_| {
             damaged(
                 &kek_path,
-                format!("it has {} bytes instead of 32", kek.len()),
+                format!("its length is {} instead of 32 bytes", kek.len()),
             )
         })?;
         let id_path = directory.join(names::CLUSTER_ID);
         let cluster_id = text(&id_path)?;
         if uuid::Uuid::parse_str(&cluster_id).is_err() {
-            return Err(damaged(&id_path, "it holds no UUID"));
+            return Err(damaged(&id_path, "it does not contain a UUID"));
         }
         let trust_domain = text(&directory.join(names::TRUST_DOMAIN))?;
         Ok(Self {

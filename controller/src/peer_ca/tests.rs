@@ -165,7 +165,10 @@ async fn a_person_may_call_the_admin_port_with_hundreds_of_groups_and_is_nobody_
 
     let key = pki::P256Key::generate().unwrap();
     let refused = person_certificate(&secrets, &person(3000), &key).unwrap_err();
-    assert!(refused.to_string().contains("has room for"), "{refused}");
+    assert!(
+        refused.to_string().contains("can hold at most"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -244,7 +247,7 @@ fn secrets_that_are_missing_open_or_damaged_are_refused_with_the_remedy() {
         let refused = Secrets::load(&secrets).unwrap_err().to_string();
         assert!(refused.contains(expected), "{refused}");
     };
-    check("make them once with `maille-controller init`");
+    check("create them once with `maille-controller init`");
     // What cannot be looked at may be there: nobody is told to make a second cluster.
     std::fs::write(&secrets, []).unwrap();
     check("cannot read");
@@ -260,7 +263,7 @@ fn secrets_that_are_missing_open_or_damaged_are_refused_with_the_remedy() {
     std::fs::remove_file(&kek).unwrap();
     std::fs::write(&kek, [1; 31]).unwrap();
     std::fs::set_permissions(&kek, std::fs::Permissions::from_mode(0o400)).unwrap();
-    check("it has 31 bytes instead of 32");
+    check("its length is 31 instead of 32 bytes");
 }
 
 #[test]

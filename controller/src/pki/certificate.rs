@@ -30,7 +30,7 @@ pub fn now() -> i64 {
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
     /// Making or signing failed.
-    #[error("cannot make the certificate for {subject}")]
+    #[error("cannot create the certificate for {subject}")]
     Make {
         /// Whose.
         subject: String,
@@ -38,10 +38,10 @@ pub enum CertificateError {
         source: rcgen::Error,
     },
     /// The bytes are no certificate.
-    #[error("is no X.509 certificate: {0}")]
+    #[error("not a valid X.509 certificate: {0}")]
     Parse(String),
     /// The text is no PEM.
-    #[error("is no PEM file with certificates: {0}")]
+    #[error("not a valid PEM certificate file: {0}")]
     Pem(String),
 }
 
@@ -276,7 +276,7 @@ pub fn parse(der: &[u8]) -> Result<Facts, CertificateError> {
         X509Certificate::from_der(der).map_err(|e| CertificateError::Parse(e.to_string()))?;
     if !rest.is_empty() {
         return Err(CertificateError::Parse(format!(
-            "{} bytes follow it",
+            "trailing data of length {}",
             rest.len()
         )));
     }
@@ -320,7 +320,7 @@ pub fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Certificate
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match read {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(CertificateError::Pem("it holds none".to_owned())),
+        Ok(_) => Err(CertificateError::Pem("no certificates found".to_owned())),
         Err(failure) => Err(CertificateError::Pem(failure.to_string())),
     }
 }

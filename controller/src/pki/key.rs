@@ -18,10 +18,10 @@ use zeroize::Zeroizing;
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The system gave no randomness, or no memory.
-    #[error("cannot make a P-256 key; the system's source of randomness does not answer")]
+    #[error("cannot generate a P-256 key; the system's random number generator failed")]
     Generate,
     /// The bytes are no such key.
-    #[error("is no PKCS#8 P-256 private key; convert it with `openssl pkcs8 -topk8 -nocrypt`")]
+    #[error("not a PKCS#8 P-256 private key; convert it with `openssl pkcs8 -topk8 -nocrypt`")]
     Format,
 }
 

@@ -40,11 +40,11 @@ impl Leases {
         let (held, ended) = (Gauge::default(), Counter::default());
         metrics.register(|registry| {
             let text =
-                "Instances whose lease has ended and that are kept because too many ended at once";
+                "Instances whose lease has expired but that are retained because too many leases expired at once";
             registry.register("leases_held", text, held.clone());
             registry.register(
                 "leases_ended",
-                "Instances taken out because their lease ended",
+                "Instances removed because their lease expired",
                 ended.clone(),
             );
         });
@@ -103,9 +103,9 @@ fn alarm(before: i64, held: i64) {
     match (before, held) {
         (0, 1..) => error!(
             held,
-            "too many leases ended at once; the instances are kept. Check that sidecars reach the controllers, and the controllers' clocks"
+            "too many leases expired at once; the instances are retained. Check that sidecars can reach the controllers, and check the controllers' clocks"
         ),
-        (1.., 0) => info!("leases end one by one again"),
+        (1.., 0) => info!("normal lease expiry has resumed"),
         _ => {}
     }
 }
@@ -176,11 +176,11 @@ async fn lead(leases: &Leases, agreement: &dyn Agreement, author: &str) {
                     leases.inner.ended.inc_by(count);
                     info!(
                         instances = names.join(" "),
-                        "leases ended; the instances are out of the mesh"
+                        "leases expired; removed the instances from the mesh"
                     );
                 }
                 Err(failure) => {
-                    warn!(%failure, count, "could not take out instances whose lease has ended")
+                    warn!(%failure, count, "cannot remove instances whose lease has expired")
                 }
             }
         }

@@ -122,7 +122,7 @@ async fn run(renewals: Renewals, agreement: Arc<dyn Agreement>, stopping: Cancel
                 Ok(()) => renewals.way().blocked_since = None,
                 Err(failure) => {
                     // They wait for the next round.
-                    debug!(%failure, count = batch.len(), "renewals did not reach the leader");
+                    debug!(%failure, count = batch.len(), "lease renewals did not reach the leader");
                     for lease in batch {
                         renewals.add(&lease.namespace, &lease.name, lease.generation);
                     }

@@ -134,7 +134,7 @@ impl RegistrationService {
             return Ok(());
         }
         Err(Status::failed_precondition(format!(
-            "the namespace {} is Kubernetes': a host is taken in by a Workload {name} with `serviceAccount: {}`; apply one there",
+            "namespace {} is managed by Kubernetes, so a host needs a Workload {name} with `serviceAccount: {}`; apply one in Kubernetes",
             name.namespace,
             caller.service_account().unwrap_or_default()
         )))
@@ -145,7 +145,7 @@ impl RegistrationService {
             return Ok(());
         }
         Err(Status::resource_exhausted(
-            "too many leases are renewed at this controller; use another one",
+            "too many lease renewals are pending on this controller; use another controller",
         ))
     }
 }
@@ -233,13 +233,13 @@ impl Registration for RegistrationService {
         let name = Name { namespace, name };
         if !self.is_registered(&caller, &name, generation).await? {
             return Err(Status::not_found(format!(
-                "the lease of {name} has ended; register again"
+                "the lease of {name} has expired; register again"
             )));
         }
         self.keep(&name, generation)?;
         if self.renewals.sends_away(Instant::now()) {
             return Err(Status::unavailable(
-                "the controller that leads does not hear of renewals that come here; another one may reach it",
+                "this controller cannot forward lease renewals to the leader; try another controller",
             ));
         }
         Ok(Response::new(RenewResponse {
@@ -301,7 +301,7 @@ fn lease_seconds() -> u32 {
 fn caller<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Status> {
     let nobody = || {
         Status::unauthenticated(
-            "registering needs the workload's certificate; get one with a join token first",
+            "registration requires a workload certificate; get one with a join token first",
         )
     };
     let leaf = Caller::leaf_in(request.extensions()).ok_or_else(nobody)?;
@@ -309,7 +309,7 @@ fn caller<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Status> {
     let id: SpiffeId = id.parse().map_err(|_| nobody())?;
     if id.service_account().is_none() || id.trust_domain() != state.mesh().trust_domain() {
         return Err(Status::permission_denied(format!(
-            "{id} is no workload of this mesh"
+            "{id} is not a workload of this mesh"
         )));
     }
     // Its lease ends, and nobody is sent to it any more.
@@ -334,7 +334,9 @@ fn check_bounds(
 ) -> Result<(), Status> {
     if caller.namespace() != Some(namespace) {
         return Err(Status::permission_denied(format!(
-            "{caller} may not speak for the workload {namespace}/{name}: its certificate is for the namespace {}; set `workload.namespace` to that, or get a token for {namespace}",
+            "{caller} may not register the workload {namespace}/{name}: its certificate is for \
+             namespace {}; set `workload.namespace` to that namespace, or get a token for \
+             {namespace}",
             caller.namespace().unwrap_or_default()
         )));
     }
@@ -342,12 +344,12 @@ fn check_bounds(
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if !(1..=MAX_NAME).contains(&name.len()) || !name.bytes().all(fits) {
         return Err(Status::invalid_argument(format!(
-            "a workload's name is 1 to {MAX_NAME} of a-z, A-Z, 0-9, '-', '.' and '_'; choose another `workload.name`"
+            "a workload name must be 1 to {MAX_NAME} characters of a-z, A-Z, 0-9, '-', '.' and '_'; choose another `workload.name`"
         )));
     }
     if generation == 0 {
         return Err(Status::invalid_argument(
-            "`generation` is 0; draw one at the process's start that only grows",
+            "`generation` is 0; use a number that increases with each start of the process",
         ));
     }
     Ok(())
@@ -357,9 +359,9 @@ fn check_bounds(
 /// its address, their own loopback included, and ask nobody there who it is.
 fn check_reach(mesh: MeshMode, mesh_port: u32) -> Result<(), Status> {
     let missing = match mesh {
-        MeshMode::None => "`mesh` is missing: only what speaks mutual TLS is registered",
+        MeshMode::None => "`mesh` is missing: only workloads that support mutual TLS can register",
         MeshMode::Native | MeshMode::Envoy if mesh_port == 0 => {
-            "`mesh_port` is missing: callers come there"
+            "`mesh_port` is missing: clients need it to connect to this workload"
         }
         MeshMode::Native | MeshMode::Envoy | MeshMode::Grpc => return Ok(()),
     };
@@ -371,9 +373,8 @@ fn instance_of(
     caller: &SpiffeId,
     generation: u64,
 ) -> Result<Instance, Status> {
-    let unknown = |what: &str, number: i32| {
-        Status::invalid_argument(format!("{number} is no {what} known here"))
-    };
+    let unknown =
+        |what: &str, number: i32| Status::invalid_argument(format!("unknown {what}: {number}"));
     let mesh = MeshMode::try_from(instance.mesh);
     let mesh = mesh.map_err(|_| unknown("mesh mode", instance.mesh))?;
     check_reach(mesh, instance.mesh_port)?;

@@ -219,19 +219,19 @@ async fn a_certificate_bounds_what_its_holder_may_register() {
     check(
         Some("spiffe://mesh.local/ns/bank/sa/web"),
         Code::PermissionDenied,
-        "is for the namespace bank",
+        "is for namespace bank",
     )
     .await;
     check(
         Some("spiffe://other/ns/shop/sa/web"),
         Code::PermissionDenied,
-        "no workload of this mesh",
+        "not a workload of this mesh",
     )
     .await;
     check(
         Some("spiffe://mesh.local/admin/ada"),
         Code::PermissionDenied,
-        "no workload of this mesh",
+        "not a workload of this mesh",
     )
     .await;
     assert!(alone.now().mesh().instances().is_empty());

@@ -189,7 +189,7 @@ async fn more_than_one_write_takes_is_refused_with_the_size_and_the_way_out() {
         assert_eq!(refused.code(), Code::InvalidArgument);
         let told = refused.message();
         assert!(
-            told.contains("at most 8388608") && told.contains("in parts"),
+            told.contains("limited to 8388608") && told.contains("in parts"),
             "{told}"
         );
     }

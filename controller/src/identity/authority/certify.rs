@@ -150,7 +150,7 @@ impl Authority {
         self.inner.issuing.load_full().ok_or_else(|| {
             IssueError::NotIssuing(match &*self.inner.standing.borrow() {
                 Standing::Sealed(why) => why.clone(),
-                _ => "the cluster has no root yet, or this controller is still starting; ask again"
+                _ => "the cluster has no root CA yet, or this controller is still starting; try again"
                     .to_owned(),
             })
         })
@@ -251,7 +251,7 @@ impl Authority {
         let parsed = spiffe_id.parse::<SpiffeId>();
         parsed.map_err(|error| AccountError::Refused(error.to_string()))?;
         if spiffe_id == controller_identity(trust_domain) {
-            let why = "a controller makes its own certificate".to_owned();
+            let why = "the controllers' identity cannot be requested; controllers issue their own certificates".to_owned();
             return Err(AccountError::Refused(why).into());
         }
         let right = Right {
@@ -303,7 +303,8 @@ fn renewal(state: &State, leaf: Option<&Facts>) -> Result<Right, IssueError> {
     // The handshake checked this once; a connection may have outlived its certificate.
     if leaf.term.not_after < now() {
         return Err(IssueError::NotRenewable(
-            "it has expired; connect anew without it, and send it as `lapsed`".to_owned(),
+            "it has expired; reconnect without a client certificate, and send it in `lapsed`"
+                .to_owned(),
         ));
     }
     successor(state, leaf)
@@ -314,15 +315,17 @@ fn successor(state: &State, leaf: &Facts) -> Result<Right, IssueError> {
     let refuse = |reason: String| IssueError::NotRenewable(reason);
     let id = leaf
         .spiffe_id()
-        .ok_or_else(|| refuse("it holds no SPIFFE id".to_owned()))?;
+        .ok_or_else(|| refuse("it has no SPIFFE ID".to_owned()))?;
     let parsed: SpiffeId = id
         .parse()
         .map_err(|failure: xds_api::spiffe::SpiffeError| refuse(failure.to_string()))?;
     if parsed.trust_domain() != state.mesh().trust_domain() || parsed.service_account().is_none() {
-        return Err(refuse(format!("{id} is no workload of this mesh")));
+        return Err(refuse(format!("{id} is not a workload of this mesh")));
     }
     if id == controller_identity(state.mesh().trust_domain()) {
-        return Err(refuse("a controller makes its own".to_owned()));
+        return Err(refuse(
+            "controllers issue their own certificates".to_owned(),
+        ));
     }
     check_pod(state.mesh(), leaf)?;
     Ok(Right {

@@ -79,7 +79,7 @@ async fn run(inner: Arc<Inner>, witness: Arc<dyn Witness>, stopping: Cancellatio
                 Err(failure) => {
                     let text = full_text(&failure);
                     if text != last_failure {
-                        warn!(reason = text, "the mesh's root is not changed yet");
+                        warn!(reason = text, "root CA rotation cannot proceed yet");
                     }
                     last_failure = text;
                 }
@@ -110,7 +110,7 @@ impl Inner {
                 let step = self.prepare_root(&state)?;
                 (
                     step,
-                    "the root grows old: everybody is told of the next one",
+                    "the root CA is nearing expiry; added a new root to the trust bundle",
                 )
             }
             Due::Activate => {
@@ -118,20 +118,26 @@ impl Inner {
                     return Ok(());
                 }
                 let step = rotation::activate(&state, now());
-                (step, "everybody trusts the new root: it signs from now on")
+                (
+                    step,
+                    "all clients trust the new root CA; it is now the active root",
+                )
             }
             Due::Retire => {
                 let step = rotation::retire(&state);
                 (
                     step,
-                    "the old root's last certificate has ended: it is gone",
+                    "the last certificate under the old root CA has expired; removed the old root from the trust bundle",
                 )
             }
         };
         let applied = self.propose(Command::SetTrust(step)).await?;
         match applied.accepted() {
             Ok(_) => info!("{done}"),
-            Err(refusal) => info!(reason = refusal.message, "the roots stay for now"),
+            Err(refusal) => info!(
+                reason = refusal.message,
+                "root CA rotation step was rejected; the roots are unchanged"
+            ),
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ enum StepError {
     Agreement(#[from] AgreementError),
     #[error(transparent)]
     Issue(#[from] IssueError),
-    #[error("the mesh's roots cannot be used: {0}")]
+    #[error("cannot use the mesh's trust roots: {0}")]
     Trust(String),
     #[error("{0}")]
     Refused(String),
@@ -148,10 +148,10 @@ impl Inner {
             .map(|root| hex::encode(pki::fingerprint(&root.certificate)));
         let applied = self.propose(Command::SetTrust(command)).await?;
         match applied.accepted() {
-            Ok(_) => info!(fingerprint, "the mesh has its root; its key is sealed"),
+            Ok(_) => info!(fingerprint, "initialized the root CA and sealed its key"),
             Err(refusal) => info!(
                 reason = refusal.message,
-                "another controller founded the root"
+                "another controller initialized the root CA"
             ),
         }
         Ok(())
@@ -214,7 +214,7 @@ impl Inner {
             crossed: crossed.map(|der| CertificateDer::from(der.to_vec())),
         })));
         self.standing.send_replace(Standing::Issuing);
-        info!(serial, "this controller issues certificates");
+        info!(serial, "ready to issue certificates");
         Ok(())
     }
 
@@ -257,13 +257,16 @@ impl Inner {
             StepError::Root(_) | StepError::Trust(_) => {
                 warn!(
                     reason = text,
-                    "this controller cannot sign; it stays a member and serves what it has"
+                    "this controller cannot sign certificates; it remains a cluster member and keeps serving configuration"
                 );
                 if self.issuing.load().is_none() {
                     self.standing.send_replace(Standing::Sealed(text.clone()));
                 }
             }
-            _ => info!(reason = text, "the authority waits"),
+            _ => info!(
+                reason = text,
+                "the certificate authority is waiting and will retry"
+            ),
         }
         *last = text;
     }

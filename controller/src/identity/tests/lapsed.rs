@@ -113,13 +113,13 @@ async fn a_certificate_renews_for_some_days_after_its_end() {
     assert_eq!(format!("renewal of {serial}"), record.reason);
 
     let late = awake.renew(&awake.ended(3 * DAY + 60)).await;
-    refused(late, "the certificate ended 72h 1m");
+    refused(late, "the certificate expired 72h 1m");
     awake.site.supervisor.stop().await;
 
     let never = Awake::new(Duration::ZERO).await;
     refused(
         never.renew(&never.ended(60)).await,
-        "renewed for 0s after its end",
+        "renewed for only 0s after expiry",
     );
     never.site.supervisor.stop().await;
 }
@@ -133,7 +133,7 @@ async fn only_its_key_speaks_for_a_certificate_that_has_ended_and_only_for_one_r
         chain: kept.sign(&wanted).chain,
         ..other.sign(&wanted)
     };
-    let unsigned = "the request is not signed by its key";
+    let unsigned = "the request is not signed by the certificate's key";
     refused(
         awake.certify(&wanted, &stolen, "shop/web-1").await,
         unsigned,
@@ -145,11 +145,14 @@ async fn only_its_key_speaks_for_a_certificate_that_has_ended_and_only_for_one_r
         unsigned,
     );
     let elsewhere = Awake::new(Duration::ZERO).await;
-    refused(awake.renew(&elsewhere.ended(DAY)).await, "proves nothing");
+    refused(
+        awake.renew(&elsewhere.ended(DAY)).await,
+        "cannot verify the expired certificate",
+    );
     let nothing = LapsedCertificate::default();
     refused(
         awake.certify(&wanted, &nothing, "shop/web-1").await,
-        "it was not sent",
+        "the certificate chain is empty",
     );
     awake
         .certify(&wanted, &overheard, "shop/web-1")
@@ -168,7 +171,7 @@ async fn a_certificate_that_has_ended_does_not_renew_in_anothers_name() {
     let lapsed = kept.sign(&wanted);
     refused(
         awake.certify(&wanted, &lapsed, "shop/web-1").await,
-        "nobody gets another's identity",
+        "which is another identity",
     );
     awake.site.supervisor.stop().await;
 }
@@ -187,7 +190,7 @@ async fn a_copy_of_a_disk_does_not_take_the_place_of_who_lives() {
     refused(awake.renew(&kept).await, "\"shop/web-1\" has a newer one");
     refused(
         awake.certify(&wanted, &lapsed, "shop/web-2").await,
-        "is that of \"shop/web-1\", not of \"shop/web-2\"",
+        "belongs to \"shop/web-1\", not \"shop/web-2\"",
     );
     awake.site.supervisor.stop().await;
 }

@@ -104,7 +104,7 @@ async fn a_request_in_anothers_name_is_refused_whatever_proves_who_asks() {
         };
         for names in [vec![uri(OTHER)], vec![uri(WEB), uri(OTHER)]] {
             let said = certify(names).await.unwrap_err().to_string();
-            let expected = format!("{WEB} ({proof}) asks for a certificate that names {OTHER:?}");
+            let expected = format!("{WEB} ({proof}) requested a certificate for {OTHER:?}");
             assert!(said.starts_with(&expected), "{said}");
         }
         // A refusal has not used the token up. Its own name is as good as none, and DNS names mean nothing.

@@ -103,9 +103,9 @@ async fn a_new_root_is_taken_back_only_while_it_signs_nothing() {
         };
         step.unwrap_err().to_string()
     };
-    assert!(refused(true).contains("nothing to take back"));
+    assert!(refused(true).contains("nothing to cancel"));
     site.prepare();
-    assert!(refused(false).contains("changes its root already"));
+    assert!(refused(false).contains("already in progress"));
     site.set(site.authority.abandon_root(&site.alone.now()).unwrap());
     let after = site.alone.now();
     assert_eq!(after.mesh().roots(), before.mesh().roots());
@@ -113,7 +113,7 @@ async fn a_new_root_is_taken_back_only_while_it_signs_nothing() {
 
     site.prepare();
     site.set(rotation::activate(&site.alone.now(), now()));
-    assert!(refused(true).contains("cannot be taken back"));
+    assert!(refused(true).contains("cannot cancel the rotation"));
     site.supervisor.stop().await;
 }
 
@@ -171,7 +171,7 @@ async fn a_root_that_was_brought_along_is_followed_by_the_next_one_in_the_files(
         refused
             .unwrap_err()
             .to_string()
-            .contains("put the next one there")
+            .contains("replace them with the next root")
     );
     let second = put("Our second");
     site.prepare();

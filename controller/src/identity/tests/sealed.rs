@@ -112,13 +112,13 @@ async fn another_key_encryption_key_leaves_the_controller_sealed_and_says_so() {
     let Standing::Sealed(why) = standing else {
         unreachable!()
     };
-    assert!(why.contains("put the cluster's own `kek`"), "{why}");
+    assert!(why.contains("copy the cluster's `kek`"), "{why}");
     let refused = sealed
         .certify(&site.token(|_| {}))
         .await
         .unwrap_err()
         .to_string();
-    assert!(refused.contains("put the cluster's own `kek`"), "{refused}");
+    assert!(refused.contains("copy the cluster's `kek`"), "{refused}");
     sealed.supervisor.stop().await;
     site.supervisor.stop().await;
 }
@@ -150,7 +150,7 @@ async fn a_root_that_was_brought_along_signs_and_one_that_cannot_is_refused() {
         .stands(|standing| matches!(standing, Standing::Sealed(_)))
         .await;
     assert!(
-        format!("{standing:?}").contains("it is not the certificate's key"),
+        format!("{standing:?}").contains("the key does not match the certificate"),
         "{standing:?}"
     );
     site.supervisor.stop().await;

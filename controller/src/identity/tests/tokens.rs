@@ -16,7 +16,7 @@ async fn bad_tokens_are_refused_with_what_to_do() {
     };
     let used = site.token(|_| {});
     site.certify(&used).await.unwrap();
-    refused(used, "was used already").await;
+    refused(used, "was already used").await;
 
     let good = site.token(|_| {});
     refused(
@@ -40,7 +40,7 @@ async fn bad_tokens_are_refused_with_what_to_do() {
             roots_sha256: vec![[9; 32]],
             ..good.clone()
         },
-        "wrong roots' hash",
+        "root hash mismatch",
     )
     .await;
     let controllers = site.token(|wanted| wanted.purpose = TokenPurpose::Controller);
@@ -79,7 +79,7 @@ async fn whose_answer_was_lost_gets_another_by_the_same_token_and_key_until_the_
         let text = result.unwrap_err().to_string();
         assert!(text.contains(words), "`{words}` is not in `{text}`");
     };
-    refused(site.certify(&token).await, "was used already");
+    refused(site.certify(&token).await, "was already used");
 
     let (state, digest) = (site.alone.now(), pki::fingerprint(key.public_info()));
     let is_good_at = |now| certificate_for(&state, &token, &digest, now).is_some();
@@ -130,9 +130,9 @@ async fn tokens_that_cannot_be_granted_are_refused_where_they_are_made() {
         "maille-system",
         "maille-controller",
         0,
-        "the controllers' own identity",
+        "reserved for the controllers",
     );
-    check("shop", "web", 31 * 86_400, "30 days is the most");
+    check("shop", "web", 31 * 86_400, "the maximum is 30 days");
     check("shop/other", "web", 0, "shop/other");
     site.supervisor.stop().await;
 }
