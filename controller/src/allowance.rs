@@ -15,7 +15,7 @@ const CALLERS: usize = 16_384;
 
 /// A caller has asked too often.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("too many {what} for one caller; ask again in {seconds} s")]
+#[error("rate limit exceeded: too many {what} for one caller; retry in {seconds} s")]
 pub struct TooOften {
     what: &'static str,
     seconds: u64,
@@ -58,7 +58,10 @@ impl Allowance {
     /// Shows in these metrics how many were refused.
     pub fn count_in(&self, metrics: &Metrics) {
         let name = format!("{}_over_limit", self.what);
-        let help = format!("Refused {}: one caller asked too often", self.what);
+        let help = format!(
+            "Requests for {} rejected by the per-caller rate limit",
+            self.what
+        );
         metrics.register(|registry| registry.register(name, help, self.refused.clone()));
     }
 
@@ -91,7 +94,7 @@ impl Allowance {
         self.refused.inc();
         if !spent.is_told {
             spent.is_told = true;
-            warn!(target: "audit", who, what = self.what, "asks too often");
+            warn!(target: "audit", who, what = self.what, "a caller exceeded its rate limit");
         }
         Err(TooOften {
             what: self.what,

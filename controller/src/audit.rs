@@ -35,7 +35,7 @@ impl Audit {
     /// Counts in these metrics.
     pub fn new(metrics: &Metrics) -> Self {
         let refusals: Family<Labels, Counter> = Family::default();
-        let help = "Calls that were refused because of who called, by port";
+        let help = "RPCs denied as unauthenticated or unauthorized, by port";
         metrics.register(|registry| registry.register("refusals", help, refusals.clone()));
         Self { refusals }
     }
@@ -96,7 +96,7 @@ where
                     port, who, method,
                     code = ?status.code(),
                     why = status.message(),
-                    "refused"
+                    "denied a request"
                 );
             }
             Ok(response)

@@ -170,7 +170,7 @@ impl std::fmt::Display for Mistake {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("cannot read the configuration {path}; give its path with --config")]
+    #[error("cannot read the configuration file {path}; pass its path with --config")]
     Read {
         /// Where it was looked for.
         path: PathBuf,
@@ -178,13 +178,24 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// What the file says is wrong.
-    #[error("the configuration {path} has {} mistake(s):\n{}", mistakes.len(), lines(mistakes))]
+    #[error(
+        "the configuration {path} has {}:\n{}",
+        error_count(mistakes),
+        lines(mistakes)
+    )]
     Mistakes {
         /// The file.
         path: PathBuf,
         /// All of them.
         mistakes: Vec<Mistake>,
     },
+}
+
+fn error_count(mistakes: &[Mistake]) -> String {
+    match mistakes.len() {
+        1 => "1 error".to_owned(),
+        count => format!("{count} errors"),
+    }
 }
 
 fn lines(mistakes: &[Mistake]) -> String {

@@ -104,7 +104,7 @@ async fn accept(stage: Stage, listener: TcpListener, endpoint: Endpoint) {
                 Ok(accepted) => accepted,
                 Err(failure) => {
                     // Out of file descriptors, most likely: without a pause this would spin.
-                    warn!(%failure, "could not accept a health connection");
+                    warn!(%failure, "cannot accept a connection on the health port");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }
@@ -132,7 +132,7 @@ async fn connection(socket: tokio::net::TcpStream, from: SocketAddr, endpoint: E
         .serve_connection(TokioIo::new(socket), service)
         .await;
     if let Err(failure) = served {
-        debug!(%from, %failure, "a health connection ended early");
+        debug!(%from, %failure, "a connection to the health port failed");
     }
 }
 
@@ -141,7 +141,7 @@ impl Endpoint {
         if method != Method::GET && method != Method::HEAD {
             return text(
                 StatusCode::METHOD_NOT_ALLOWED,
-                "only GET and HEAD\n".to_owned(),
+                "method not allowed; use GET or HEAD\n".to_owned(),
             );
         }
         match path {
@@ -160,7 +160,7 @@ impl Endpoint {
             "/serving" if self.readiness.serves() => text(StatusCode::OK, "serving\n".to_owned()),
             "/serving" => text(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "it has not been ready yet; see /ready\n".to_owned(),
+                "not serving: the controller has not been ready yet; see /ready\n".to_owned(),
             ),
             "/metrics" => match self.metrics.encode() {
                 Ok(body) => {
@@ -175,12 +175,12 @@ impl Endpoint {
                 }
                 Err(failure) => text(
                     StatusCode::INTERNAL_SERVER_ERROR,
-                    format!("the metrics do not encode: {failure}\n"),
+                    format!("cannot encode the metrics: {failure}\n"),
                 ),
             },
             _ => text(
                 StatusCode::NOT_FOUND,
-                "there are /live, /ready, /serving and /metrics\n".to_owned(),
+                "not found; use /live, /ready, /serving or /metrics\n".to_owned(),
             ),
         }
     }

@@ -55,7 +55,10 @@ impl Quota {
 
     /// Shows in these metrics, under this name, how often somebody was refused.
     pub fn count_in(&self, metrics: &Metrics, name: &'static str) {
-        let help = format!("Refused: one caller had too many {}", self.what);
+        let help = format!(
+            "Rejections because one caller exceeded its quota of {}",
+            self.what
+        );
         metrics.register(|registry| registry.register(name, help, self.refused.clone()));
     }
 
@@ -85,7 +88,7 @@ impl Quota {
             };
             if !had.is_told {
                 had.is_told = true;
-                warn!(target: "audit", %refusal, "refuses a caller more than that");
+                warn!(target: "audit", %refusal, "a caller exceeded its quota");
             }
             return Err(refusal);
         }

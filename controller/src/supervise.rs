@@ -19,7 +19,7 @@ const STAGE_STOP_LIMIT: Duration = Duration::from_secs(8);
 /// A vital task that ended although nobody had asked it to.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the task `{stage}/{task}` ended on its own ({reason}); without it this controller must not go on"
+    "the critical task `{stage}/{task}` exited unexpectedly ({reason}); the controller cannot continue without it"
 )]
 pub struct VitalTaskEnded {
     /// The stage it belonged to.
@@ -121,7 +121,7 @@ impl Stage {
                 Err(_) => return,
             };
             if !stopping.is_cancelled() {
-                error!(stage, task, reason, "a vital task ended");
+                error!(stage, task, reason, "a critical task exited unexpectedly");
                 // Nobody listens once the process is already stopping.
                 ended
                     .send(VitalTaskEnded {
@@ -179,7 +179,7 @@ impl Stage {
             warn!(
                 stage = &*self.name,
                 tasks = self.tasks.len(),
-                "did not stop in time; going on without it"
+                "tasks did not stop in time; continuing shutdown without them"
             );
         } else {
             info!(stage = &*self.name, "stopped");

@@ -28,7 +28,7 @@ pub enum LogFormat {
 pub enum LogError {
     /// The level's text is no filter.
     #[error(
-        "`{level}` is no log level; write one such as `info` or `info,maille_controller::raft=debug`"
+        "`{level}` is not a valid log level; use, for example, `info` or `info,maille_controller::raft=debug`"
     )]
     Level {
         /// What was given.
@@ -38,14 +38,14 @@ pub enum LogError {
     },
     /// The level's text is too long to be one, or has spaces.
     #[error(
-        "a log level has no spaces and at most {LONGEST_LEVEL} bytes; write one such as `info` or `info,maille_controller::raft=debug`"
+        "a log level must have no spaces and at most {LONGEST_LEVEL} bytes; use, for example, `info` or `info,maille_controller::raft=debug`"
     )]
     Form,
     /// Somebody set the log up before.
-    #[error("the log was already set up in this process")]
+    #[error("logging is already set up in this process")]
     AlreadySet,
     /// Nobody would write it.
-    #[error("no thread for the log can be started")]
+    #[error("cannot start the logging thread")]
     Thread(#[source] std::io::Error),
 }
 
@@ -91,7 +91,7 @@ pub fn start_log(level: &str, format: LogFormat) -> Result<(), LogError> {
     stderr::start(|lines| {
         tracing::warn!(
             lines,
-            "lines of the log were lost: nobody took them in time"
+            "dropped log lines because standard error was not read fast enough"
         )
     })
     .map_err(LogError::Thread)
@@ -226,7 +226,7 @@ mod tests {
         let long = "a".repeat(LONGEST_LEVEL + 1);
         for wrong in ["info,=,", "info, é=debug", long.as_str()] {
             let refused = check_level(wrong).unwrap_err().to_string();
-            assert!(refused.contains("write one such as"), "{refused}");
+            assert!(refused.contains("use, for example, `info`"), "{refused}");
         }
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-/// Maille's control plane: a Raft cluster that agrees on the mesh, holds the CA key sealed, and serves xDS.
+/// Maille's control plane: a Raft cluster that stores the mesh configuration, issues certificates from an encrypted CA key, and serves xDS
 #[derive(Debug, Parser)]
 #[command(name = "maille-controller", version, after_help = super::EXIT_CODES, disable_help_subcommand = true)]
 pub(super) struct Arguments {
@@ -14,55 +14,74 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Runs a controller until SIGTERM or SIGINT; it hands leadership over first. A second signal ends it at once
+    /// Run a controller
+    ///
+    /// The controller runs until SIGTERM or SIGINT, and transfers leadership before it exits. A second
+    /// signal makes it exit immediately.
     Run(WithConfig),
-    /// Makes a cluster's secrets and its first administrator's certificate, once; copy the secrets to each controller's host
+    /// Create the secrets of a new cluster and its first administrator certificate
+    ///
+    /// Run this once per cluster, then copy the secrets to each controller's host.
     Init(Init),
-    /// Makes one more administrator's certificate from existing secrets
+    /// Issue another administrator certificate from existing secrets
     AdminCertificate(AdminCertificate),
-    /// Makes the data directory of a new cluster's first controller from a snapshot
+    /// Restore a snapshot into the data directory of a new cluster's first controller
     Restore(Restore),
-    /// Where most controllers have lost their disks for good: makes this one's disk a cluster of its own, with all that it holds. Others join it anew. Says first what
-    /// becomes of what; the controller must not run
+    /// Turn one surviving data directory into a single-member cluster
+    ///
+    /// Use this when a majority of the controllers have permanently lost their disks. Stop the
+    /// controller first. All data in its directory is kept, and the other controllers then join as new
+    /// members. Without `--yes`, the command only prints the plan.
     Recover(Recover),
-    /// Does nothing until SIGTERM or SIGINT: in the place of `run` it keeps a pod there, so that another command can work on its data directory
+    /// Wait for SIGTERM or SIGINT without running a controller
+    ///
+    /// Use this instead of `run` to keep a pod alive while another command works on its data directory.
     Idle,
-    /// Looks into a snapshot file
+    /// Work with snapshot files
     Snapshot {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Puts sidecars into workloads: YAML or JSON from standard input, to standard output. Of the configuration only `injection` and `trustDomain` count
+    /// Inject sidecars into workload manifests
+    ///
+    /// Reads YAML or JSON from standard input and writes the result to standard output. Only
+    /// `injection` and `trustDomain` of the configuration file are used.
     #[command(after_long_help = crate::admission::settings_help())]
     Inject(WithConfig),
-    /// Takes sidecars out of workloads again, in the same way
+    /// Remove injected sidecars from workload manifests
+    ///
+    /// Reads YAML or JSON from standard input and writes the result to standard output.
     Uninject,
-    /// Checks a configuration file and prints what it resolves to
+    /// Validate a configuration file and print it with all defaults filled in
     CheckConfig(WithConfig),
-    /// Prints the version
+    /// Print the version
     Version,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct WithConfig {
-    /// The configuration file
+    /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub(super) config: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Init {
-    /// The directory to make for the secrets: the peers' CA and the key-encryption key
+    /// Directory to create for the secrets: the peer CA and the key-encryption key
     #[arg(long, value_name = "DIR")]
     pub(super) secrets: PathBuf,
-    /// The mesh's SPIFFE trust domain; it stands in every identity and never changes
+    /// SPIFFE trust domain of the mesh; it is part of every identity and cannot be changed later
     #[arg(long, value_name = "DOMAIN")]
     pub(super) trust_domain: String,
-    /// In a pod: keeps secrets and administrator as the Secrets `maille-secrets` and `maille-admin` of its namespace. Whichever controller comes first makes them,
-    /// and each writes the secrets to its own directory, in place of what it wrote before
+    /// Store the secrets and the administrator certificate in Kubernetes (run this in a pod)
+    ///
+    /// They are stored as the Secrets `maille-secrets` and `maille-admin` in the pod's namespace. The
+    /// first controller to start creates them. Each controller then writes the secrets to its own
+    /// directory, replacing its earlier copy.
     #[arg(long)]
     pub(super) kubernetes: bool,
-    /// The directory to make for the administrator: client.crt, client.key, ca.crt, endpoints; `maille --admin DIR` uses it
+    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints; use
+    /// it with `maille --admin DIR`
     #[arg(
         long,
         value_name = "DIR",
@@ -72,26 +91,31 @@ pub(super) struct Init {
     pub(super) admin_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(super) admin: Admin,
-    /// The secrets of the cluster whose snapshot is to be restored: its key-encryption key is kept, without which the
-    /// snapshot's root key can never be opened. For Kubernetes, too, the new secrets are made in a directory, and brought there (docs/recovery.md)
+    /// Reuse the key-encryption key from this secrets directory, to restore that cluster's snapshot
+    ///
+    /// The root key in the snapshot cannot be decrypted without it. On Kubernetes, too, create the new
+    /// secrets in a local directory, then copy them to the cluster. See
+    /// docs/guides/backup-and-restore.md.
     #[arg(long, value_name = "DIR", conflicts_with = "kubernetes")]
     pub(super) keep_kek_of: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct AdminCertificate {
-    /// The secrets directory
+    /// Secrets directory of the cluster
     #[arg(long, value_name = "DIR")]
     pub(super) secrets: PathBuf,
-    /// The directory to make for the administrator: client.crt, client.key, ca.crt, endpoints; `maille --admin DIR` uses it
+    /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints; use
+    /// it with `maille --admin DIR`
     #[arg(long, value_name = "DIR")]
     pub(super) admin_dir: PathBuf,
     #[command(flatten)]
     pub(super) admin: Admin,
-    /// What its holder may do: `viewer` looks, `editor` also writes the mesh's objects and makes join tokens of workloads, `admin` may do everything
+    /// Role of the certificate: `viewer` can read, `editor` can also write mesh objects and create
+    /// workload join tokens, and `admin` can do everything
     #[arg(long, value_name = "ROLE", default_value = "admin")]
     pub(super) role: RoleName,
-    /// Only in this namespace; may be given several times. Not with `admin`
+    /// Limit the role to this namespace; can be repeated. Not allowed with the role `admin`
     #[arg(long, value_name = "NAMESPACE")]
     pub(super) namespace: Vec<String>,
 }
@@ -106,41 +130,42 @@ pub(super) enum RoleName {
 
 #[derive(Debug, Args)]
 pub(super) struct Admin {
-    /// The administrator's name, recorded with every write
+    /// Administrator name, recorded with every write
     #[arg(long, value_name = "NAME", default_value = "admin")]
     pub(super) admin_name: String,
-    /// A controller's admin port, for the file `endpoints`; may be given several times
+    /// Admin address of a controller, written to the `endpoints` file; can be repeated
     #[arg(long, value_name = "HOST:PORT", default_value = "localhost:4702")]
     pub(super) endpoint: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Restore {
-    /// The new cluster's configuration; its dataDir must not exist yet, or be empty
+    /// Configuration file of the new cluster; its dataDir must be empty or not exist
     #[arg(long, value_name = "FILE")]
     pub(super) config: PathBuf,
-    /// The snapshot, as `maille snapshot save` wrote it; `-` takes it from standard input
+    /// Snapshot file from `maille snapshot save`, or `-` for standard input
     #[arg(long, value_name = "FILE")]
     pub(super) snapshot: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Recover {
-    /// The controller's configuration
+    /// Configuration file of the controller
     #[arg(long, value_name = "FILE")]
     pub(super) config: PathBuf,
-    /// Does it, and not only says what would be done. The other members' disks can take no part in the mesh afterwards
+    /// Perform the recovery instead of only printing the plan. The data directories of the other
+    /// members can never rejoin the mesh afterwards
     #[arg(long)]
     pub(super) yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(super) enum SnapshotCommand {
-    /// Verifies a snapshot file and says what is in it
+    /// Verify a snapshot file and print a summary of its contents
     Inspect {
-        /// The file
+        /// Snapshot file
         file: PathBuf,
-        /// For people or for programs
+        /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
@@ -148,8 +173,8 @@ pub(super) enum SnapshotCommand {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Output {
-    /// For people
+    /// Human-readable table
     Table,
-    /// For programs
+    /// Machine-readable JSON
     Json,
 }

@@ -67,13 +67,13 @@ fn init(arguments: arguments::Init) -> Result<(), Failure> {
         arguments.keep_kek_of.as_deref(),
     )?;
     eprintln!(
-        "made the secrets of cluster {} in {}",
+        "created the secrets of cluster {} in {}",
         made.cluster_id,
         arguments.secrets.display()
     );
     wrote_admin(&made.admin_id, &admin.directory);
     eprintln!(
-        "next: copy the secrets to each controller's host, and start `maille-controller run` there"
+        "next: copy the secrets to each controller's host, and run `maille-controller run` there"
     );
     Ok(())
 }
@@ -117,7 +117,7 @@ fn admin_certificate(arguments: arguments::AdminCertificate) -> Result<(), Failu
 
 fn wrote_admin(id: &str, directory: &Path) {
     eprintln!(
-        "made the certificate of {id} in {} (use it with `maille --admin {0}`)",
+        "created the certificate of {id} in {} (use it with `maille --admin {0}`)",
         directory.display()
     );
 }

@@ -38,7 +38,8 @@ pub(super) struct Consensus {
 /// Another cluster's data directory.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the data directory {path} belongs to cluster {found}, but the secrets are those of cluster {ours}; point dataDir to this cluster's directory, or to an empty one"
+    "the data directory {path} belongs to cluster {found}, but the secrets belong to cluster \
+     {ours}; set dataDir to this cluster's directory, or to an empty one"
 )]
 struct ForeignDirectory {
     path: PathBuf,
@@ -84,7 +85,7 @@ pub(super) fn open_directory(path: &Path, secrets: &Secrets) -> Result<Directory
     let directory = Directory::open(path, Arc::new(Disk)).map_err(refused)?;
     match directory.identity().membership {
         Some(membership) if membership.cluster != secrets.cluster_id() => Err(Failure::Refused {
-            part: "the data directory",
+            action: "use the data directory",
             source: Box::new(ForeignDirectory {
                 path: path.to_owned(),
                 found: membership.cluster,
@@ -140,9 +141,9 @@ pub(super) fn read_token(path: &Path) -> Result<String, Failure> {
         path: path.to_owned(),
         remedy: match source.kind() {
             io::ErrorKind::PermissionDenied => {
-                "give the file to the controller's user, with Debian packages by `chown maille:`"
+                "make the controller's user the owner of the file (with the Debian packages: `chown maille:`)"
             }
-            _ => "write a token there, as `maille token create --controller` printed it",
+            _ => "write the token from `maille token create --controller` to this file",
         },
         source,
     })?;
@@ -153,7 +154,7 @@ pub(super) fn read_token(path: &Path) -> Result<String, Failure> {
 /// controller ends it here too.
 fn end_process(failure: &StoreError) {
     let text = failure.full_text();
-    error!(failure = text, "ending at once");
+    error!(failure = text, "fatal error; exiting immediately");
     xds_api::stderr::say_last(&format!("error: {text}\n"));
     std::process::exit(match failure {
         StoreError::Refused(_) | StoreError::Foreign { .. } | StoreError::Damaged { .. } => {
@@ -165,7 +166,7 @@ fn end_process(failure: &StoreError) {
 
 fn refused(source: StoreError) -> Failure {
     Failure::Refused {
-        part: "the data directory",
+        action: "use the data directory",
         source: Box::new(source),
     }
 }
@@ -174,11 +175,11 @@ pub(super) fn failure(failure: RaftError) -> Failure {
     match failure {
         RaftError::Store(source) => refused(source),
         RaftError::Refused(_) => Failure::Refused {
-            part: "the cluster",
+            action: "set up this cluster member",
             source: Box::new(failure),
         },
         _ => Failure::Start {
-            part: "raft",
+            part: "Raft",
             source: Box::new(failure),
         },
     }
@@ -228,7 +229,7 @@ mod tests {
         let file = temporary.path().join("token");
         let token = || join_token(Some(file.as_path()), &directory);
         let refused = token().unwrap_err().to_string();
-        assert!(refused.contains("write a token there"), "{refused}");
+        assert!(refused.contains("write the token from"), "{refused}");
         std::fs::write(&file, "t1\n").unwrap();
         assert_eq!(token().unwrap().as_deref(), Some("t1"));
 

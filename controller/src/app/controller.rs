@@ -45,7 +45,7 @@ fn raise_open_files() {
         maximum: now.maximum,
     };
     if let Err(failure) = setrlimit(Resource::Nofile, raised) {
-        warn!(%failure, limit = ?now.current, "could not raise the limit of open files");
+        warn!(%failure, limit = ?now.current, "cannot raise the open file limit");
     }
 }
 
@@ -78,7 +78,7 @@ async fn live(config: Config, engine: Engine, secrets: Secrets) -> Result<(), Fa
     let stopping = stop(supervisor, departure);
     tokio::select! {
         () = stopping => info!("stopped"),
-        () = signals::again() => info!("told to stop again: ending at once"),
+        () = signals::again() => info!("received a second signal; exiting immediately"),
     }
     started.map(drop).and(ended)
 }
@@ -104,7 +104,7 @@ async fn start(
     let ports = Ports::take(&config)?;
     let injector = webhook::injector(&config)?;
     let (metrics, ready) = (Metrics::new(), Readiness::default());
-    let starting = ready.wait_for("it is starting");
+    let starting = ready.wait_for("the controller is starting");
     let stage = supervisor.stage("health");
     health::serve(&stage, ports.health, ready.clone(), metrics.clone());
 

@@ -19,7 +19,10 @@ const LOOKS: u32 = 3;
 /// Looks until the stage stops.
 pub(super) fn watch(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
     let (told, cut_off) = watch::channel(false);
-    stage.vital("cut off", look(raft.clone(), told, stage.stopping()));
+    stage.vital(
+        "partition detection",
+        look(raft.clone(), told, stage.stopping()),
+    );
     cut_off
 }
 

@@ -45,10 +45,10 @@ impl Departure {
 
     async fn leave(&self, staying: &Staying) {
         match self.raft.leave(|name| staying.includes(name)).await {
-            Ok(()) => info!("left the cluster: Kubernetes wants fewer controllers"),
+            Ok(()) => info!("left the cluster because Kubernetes is scaling the controllers down"),
             Err(failure) => warn!(
                 %failure,
-                "Kubernetes wants fewer controllers, and this one could not leave the cluster; see `maille members`"
+                "Kubernetes is scaling the controllers down, but this controller cannot leave the cluster; see `maille members`"
             ),
         }
     }
@@ -64,7 +64,9 @@ impl Departure {
             .await
             .is_err()
         {
-            warn!("controllers that go for good are members still; see `maille members`");
+            warn!(
+                "controllers removed by the scale-down are still cluster members; see `maille members`"
+            );
         }
     }
 
@@ -74,9 +76,9 @@ impl Departure {
             return;
         }
         match self.raft.transfer_leadership(None).await {
-            Ok(leader) => info!(leader, "handed leadership over"),
+            Ok(leader) => info!(leader, "transferred leadership"),
             Err(failure) => {
-                info!(%failure, "leadership was not handed over; the others elect a leader")
+                info!(%failure, "cannot transfer leadership; the other controllers will elect a leader")
             }
         }
     }

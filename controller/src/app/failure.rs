@@ -14,11 +14,11 @@ use xds_api::join_token::JoinTokenError;
 
 /// What `--help` says about exit codes.
 pub const EXIT_CODES: &str = "Exit codes:
-  0  done, or stopped when told to
-  1  failed while running
-  2  the command line or the configuration is wrong
-  3  refused: something exists already, belongs to another cluster, is in use or damaged; nothing was changed
-  4  a part that the process cannot go on without has ended";
+  0  success, or stopped by a signal
+  1  runtime failure
+  2  invalid command line or configuration
+  3  refused, and nothing was changed: something already exists, belongs to another cluster, is in use or is corrupt
+  4  a critical component failed";
 
 /// Why the process ends.
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +27,7 @@ pub enum Failure {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The log cannot be set up.
-    #[error("cannot set up the log")]
+    #[error("cannot set up logging")]
     Log(#[from] crate::telemetry::LogError),
     /// The secrets cannot be used.
     #[error("cannot use the secrets")]
@@ -36,7 +36,7 @@ pub enum Failure {
     #[error("cannot fetch the secrets with the join token")]
     FirstTrust(#[from] FirstTrustError),
     /// The join token is none.
-    #[error("the join token in {path} cannot be used")]
+    #[error("cannot use the join token in {path}")]
     Token {
         /// The file.
         path: PathBuf,
@@ -47,20 +47,21 @@ pub enum Failure {
     #[error("cannot watch Kubernetes")]
     Kubernetes(#[from] crate::k8s::ClientError),
     /// Kubernetes keeps no secrets.
-    #[error("cannot make the secrets")]
+    #[error("cannot set up the secrets in Kubernetes")]
     Keeping(#[from] crate::k8s::KeepingError),
     /// `init` refused.
     #[error(transparent)]
     Init(#[from] InitError),
     /// What pods are to get cannot be had.
-    #[error("the configuration's `injection` is wrong:\n{}", texts(.0))]
+    #[error("the `injection` section of the configuration is invalid:\n{}", texts(.0))]
     Injection(Vec<Problem>),
     /// Workloads cannot be injected, or their text cannot be read.
     #[error(transparent)]
     File(#[from] FileError),
     /// Configuration and secrets name different meshes.
     #[error(
-        "the configuration's trustDomain is {configured}, but the secrets in {secrets} were made for {made}; correct the one that is wrong"
+        "the configuration's trustDomain is {configured}, but the secrets in {secrets} were \
+         created for {made}; correct trustDomain, or use the matching secrets"
     )]
     TrustDomain {
         /// In the configuration.
@@ -71,7 +72,7 @@ pub enum Failure {
         secrets: PathBuf,
     },
     /// A port cannot be had.
-    #[error("cannot listen at {address} ({name}); {remedy}")]
+    #[error("cannot listen on {address} ({name}); {remedy}")]
     Port {
         /// The field that says so.
         name: &'static str,
@@ -93,7 +94,7 @@ pub enum Failure {
         source: io::Error,
     },
     /// A part could not start.
-    #[error("{part} could not start")]
+    #[error("cannot start {part}")]
     Start {
         /// Which part.
         part: &'static str,
@@ -101,10 +102,10 @@ pub enum Failure {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// What is on the disk cannot be used, or belongs to somebody else.
-    #[error("{part} refused")]
+    #[error("cannot {action}")]
     Refused {
-        /// Which part.
-        part: &'static str,
+        /// The attempted action, as a verb phrase.
+        action: &'static str,
         /// Why.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -112,10 +113,10 @@ pub enum Failure {
     #[error(transparent)]
     Vital(#[from] VitalTaskEnded),
     /// Signals cannot be received.
-    #[error("cannot receive signals")]
+    #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
     /// The runtime cannot be made.
-    #[error("cannot start the threads")]
+    #[error("cannot start the runtime threads")]
     Runtime(#[source] io::Error),
     /// Standard output is closed.
     #[error("cannot write to standard output")]

@@ -23,78 +23,90 @@ impl Collector for Gauges {
         let mesh = state.mesh();
         let objects: usize = Kind::ALL.iter().map(|kind| mesh.count(*kind)).sum();
         let gauges = [
-            ("raft_term", "The election term", status.term),
+            ("raft_term", "Current Raft term", status.term),
             (
                 "raft_leads",
-                "1 where this controller leads",
+                "1 if this controller is the leader, otherwise 0",
                 u64::from(leadership.is_leader),
             ),
             (
                 "raft_has_leader",
-                "1 where this controller knows who leads",
+                "1 if this controller knows the current leader, otherwise 0",
                 u64::from(leadership.leader.is_some()),
             ),
             (
                 "raft_silence_seconds",
-                "How long ago this controller heard of a leader, or as one of a majority",
+                "Seconds since the last contact with the leader or, on the leader, with a quorum",
                 self.0.silence().as_secs(),
             ),
             (
                 "raft_differs",
-                "1 where this controller has made another state of the log than the leader",
+                "1 if this controller's state has diverged from the leader's, otherwise 0",
                 u64::from(self.0.differs()),
             ),
             (
                 "raft_last_log",
-                "The last entry in this controller's log",
+                "Index of the last entry in this controller's Raft log",
                 status.last_log,
             ),
             (
                 "raft_committed",
-                "The last entry that a quorum has",
+                "Index of the last committed Raft log entry",
                 status.committed,
             ),
             (
                 "raft_applied",
-                "The last entry applied here",
+                "Index of the last Raft log entry that this controller applied",
                 status.applied,
             ),
             (
                 "raft_snapshot",
-                "The last entry that the newest snapshot covers",
+                "Index of the last Raft log entry in the newest snapshot",
                 status.snapshot,
             ),
             (
                 "raft_purged",
-                "The last entry that was purged from the log",
+                "Index of the last entry purged from the Raft log",
                 status.purged,
             ),
             (
                 "disk_bytes",
-                "Bytes of log, tables and the newest snapshot",
+                "Bytes on disk used by the Raft log, the database and the newest snapshot",
                 status.disk_bytes,
             ),
             (
                 "members",
-                "Members of the cluster",
+                "Number of controllers in the Raft cluster",
                 state.members().len() as u64,
             ),
-            ("mesh_index", "The mesh index", mesh.index()),
+            (
+                "mesh_index",
+                "Current mesh index (the version of the mesh configuration)",
+                mesh.index(),
+            ),
             (
                 "mesh_incarnation",
-                "The mesh's incarnation",
+                "Incarnation of the mesh, which changes on restore and recovery",
                 mesh.incarnation(),
             ),
-            ("mesh_level", "The feature level", u64::from(mesh.level())),
-            ("mesh_objects", "Objects of all kinds", objects as u64),
+            (
+                "mesh_level",
+                "Feature level of the mesh",
+                u64::from(mesh.level()),
+            ),
+            (
+                "mesh_objects",
+                "Number of configuration objects of all kinds",
+                objects as u64,
+            ),
             (
                 "mesh_instances",
-                "Registered instances",
+                "Number of registered workload instances",
                 mesh.instances().len() as u64,
             ),
             (
                 "join_tokens",
-                "Join tokens, used and unused",
+                "Number of join tokens, used and unused",
                 state.tokens().len() as u64,
             ),
         ];
@@ -102,7 +114,7 @@ impl Collector for Gauges {
         let issued = ConstCounter::new(state.issuance().count());
         let metric = encoder.encode_descriptor(
             "certificates_issued",
-            "Certificates on the record",
+            "Certificates recorded in the issuance log",
             None,
             MetricType::Counter,
         )?;
@@ -125,22 +137,22 @@ impl Collector for Troubles {
         let gauges = [
             (
                 "authority_sealed",
-                "1 where this controller cannot open the authority's key",
+                "1 if this controller cannot decrypt the CA key, otherwise 0",
                 u64::from(is_sealed),
             ),
             (
                 "xds_behind_streams",
-                "Streams here whose clients have not taken in a change for more than 30 s",
+                "xDS streams on this controller whose client has not acknowledged an update for more than 30 s",
                 streams.behind,
             ),
             (
                 "xds_refusing_streams",
-                "Streams here whose clients refuse something that they were sent",
+                "xDS streams on this controller whose client rejects (NACKs) its configuration",
                 streams.refusing,
             ),
             (
                 "xds_older_streams",
-                "Streams here whose clients read an earlier feature level than the mesh's",
+                "xDS streams on this controller whose client supports a lower feature level than the mesh's",
                 streams.older,
             ),
         ];
@@ -148,12 +160,12 @@ impl Collector for Troubles {
         let ends = [
             (
                 "root_end_seconds",
-                "When the root that signs ends, Unix time",
+                "Expiry of the active root CA certificate, in Unix seconds",
                 root_end(state.mesh()),
             ),
             (
                 "issuer_end_seconds",
-                "When this controller's issuing certificate ends, Unix time",
+                "Expiry of this controller's issuing certificate, in Unix seconds",
                 self.authority.issues_until(),
             ),
         ];

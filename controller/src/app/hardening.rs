@@ -15,9 +15,9 @@ pub(super) fn apply() {
         maximum: Some(0),
     };
     if let Err(failure) = setrlimit(Resource::Core, none) {
-        warn!(%failure, "could not switch core files off; one would hold keys");
+        warn!(%failure, "cannot disable core dumps; a core dump would contain private keys");
     }
     if let Err(failure) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        warn!(%failure, "could not make the process undumpable; others of its user could read keys in its memory");
+        warn!(%failure, "cannot mark the process as non-dumpable; other processes of the same user could read keys from its memory");
     }
 }

@@ -35,7 +35,7 @@ struct Contents {
 
 pub(super) fn inspect(file: &Path, output: Output) -> Result<String, Failure> {
     let refused = |source: Box<dyn std::error::Error + Send + Sync>| Failure::Refused {
-        part: "the snapshot",
+        action: "read the snapshot",
         source,
     };
     let snapshot = SnapshotFile::open(file).map_err(|failure| refused(failure.into()))?;

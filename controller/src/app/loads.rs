@@ -49,7 +49,7 @@ impl Merged {
     }
 
     pub(super) fn silent(&mut self, controller: String, why: &Status) {
-        warn!(controller, %why, "does not say what was reported to it");
+        warn!(controller, %why, "cannot get load reports from another controller");
         self.rest.silent_controllers.push(controller);
     }
 
@@ -87,7 +87,7 @@ impl Merged {
         }
         if loads.len() > LINES {
             return Err(Status::resource_exhausted(format!(
-                "the answer has {} lines; {LINES} is the limit: ask for one namespace, service or client",
+                "the result has {} rows, but the limit is {LINES}; filter by namespace, service or client",
                 loads.len()
             )));
         }

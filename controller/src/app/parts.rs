@@ -163,7 +163,7 @@ impl Ground {
         };
         let served = admin::serve(stage, listening, services).await;
         served.map_err(|source| Failure::Refused {
-            part: "the local admin socket",
+            action: "use the local admin socket",
             source,
         })
     }

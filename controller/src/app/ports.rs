@@ -50,15 +50,15 @@ fn taken(name: &'static str, address: SocketAddr) -> Result<std::net::TcpListene
 fn refused(name: &'static str, address: SocketAddr, source: io::Error) -> Failure {
     let remedy = match source.kind() {
         io::ErrorKind::AddrInUse => {
-            "another process has the port: stop it (`ss -tlnp` shows which), or choose another port in the configuration"
+            "another process is using the port: stop it (find it with `ss -tlnp`), or configure another port"
         }
         io::ErrorKind::AddrNotAvailable => {
-            "no interface of this host has the address: correct it in the configuration"
+            "no network interface of this host has this address: correct it in the configuration"
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need CAP_NET_BIND_SERVICE: grant it, or choose a higher port"
+            "ports below 1024 require CAP_NET_BIND_SERVICE: grant it, or configure a higher port"
         }
-        _ => "correct it in the configuration",
+        _ => "check the address in the configuration",
     };
     Failure::Port {
         name,

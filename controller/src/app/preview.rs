@@ -43,7 +43,7 @@ impl Merged {
     }
 
     pub(super) fn silent(&mut self, controller: String, why: &Status) {
-        warn!(controller, %why, "does not say what a change would send to its clients");
+        warn!(controller, %why, "cannot get a preview of the change from another controller");
         self.preview.silent_controllers.push(controller);
     }
 

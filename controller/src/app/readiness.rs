@@ -22,7 +22,7 @@ pub(super) fn watch(
     let stopping = stage.stopping();
     let formation = |waiting: &String| match waiting.as_str() {
         "" => None,
-        waiting => Some(format!("it is in no cluster yet and waits for {waiting}")),
+        waiting => Some(format!("not a cluster member yet; waiting for {waiting}")),
     };
     stage.vital(
         "ready: member",
@@ -33,8 +33,9 @@ pub(super) fn watch(
             stopping.clone(),
         ),
     );
-    let learning =
-        |learns: &bool| learns.then(|| "it does not vote yet: its log is not complete".to_owned());
+    let learning = |learns: &bool| {
+        learns.then(|| "not a voter yet; the Raft log is still catching up".to_owned())
+    };
     stage.vital(
         "ready: vote",
         follow(ready.clone(), raft.learns(), learning, stopping.clone()),
@@ -42,7 +43,7 @@ pub(super) fn watch(
     let name = name.to_owned();
     let described = move |state: &Arc<State>| {
         let known = state.members().values().any(|member| member.name == name);
-        (!known).then(|| "the cluster has not agreed on its description yet".to_owned())
+        (!known).then(|| "the member record of this controller is not committed yet".to_owned())
     };
     stage.vital(
         "ready: described",
@@ -60,7 +61,7 @@ pub(super) fn watch(
     );
     let silence = |cut_off: &bool| {
         cut_off.then(|| {
-            "it is cut off: too few controllers reach each other, or none reaches this one"
+            "partitioned from the cluster: there is no quorum, or no other controller can reach this one"
                 .to_owned()
         })
     };
@@ -70,8 +71,8 @@ pub(super) fn watch(
     );
     let standing = |standing: &Standing| match standing {
         Standing::Issuing => None,
-        Standing::Waiting => Some("it has no issuing certificate yet".to_owned()),
-        Standing::Sealed(why) => Some(format!("it is sealed: {why}")),
+        Standing::Waiting => Some("no issuing certificate yet".to_owned()),
+        Standing::Sealed(why) => Some(format!("the CA key is sealed: {why}")),
     };
     stage.vital(
         "ready: authority",

@@ -36,13 +36,14 @@ pub(super) fn recover(config: &Config, yes: bool) -> Result<String, Failure> {
         .map_err(consensus::failure)?;
     let mut text = plan(config, survivor.state(), &survivor.others());
     if !yes {
-        text.push_str("Nothing was changed. The same with `--yes` does it.\n");
+        text.push_str("Nothing was changed. Run the command again with `--yes` to recover.\n");
         return Ok(text);
     }
     let recovered = survivor.recover().map_err(consensus::failure)?;
     writeln!(
         text,
-        "Done: mesh index {}, incarnation {}. Start this controller, and let others join it with empty data directories (docs/recovery.md).",
+        "Recovered: mesh index {}, incarnation {}. Start this controller, then join the other \
+         controllers with empty data directories (see docs/guides/backup-and-restore.md).",
         recovered.index, recovered.incarnation
     )
     .expect("writing to a String never fails");
@@ -52,23 +53,25 @@ pub(super) fn recover(config: &Config, yes: bool) -> Result<String, Failure> {
 /// What another user writes, the controller could not read.
 fn check_owner(data_dir: &Path) -> Result<(), Failure> {
     let refused = |why: String| Failure::Refused {
-        part: "the data directory",
+        action: "use the data directory",
         source: why.into(),
     };
     let path = data_dir.display();
     let owner = match std::fs::metadata(log::path_in(data_dir)) {
         Ok(log) => log.uid(),
         Err(failure) if failure.kind() == io::ErrorKind::NotFound => {
-            return Err(refused(format!("{path} holds no controller's data")));
+            return Err(refused(format!("{path} contains no controller data")));
         }
-        Err(failure) => return Err(refused(format!("{path} cannot be read: {failure}"))),
+        Err(failure) => return Err(refused(format!("cannot read {path}: {failure}"))),
     };
     let own = rustix::process::geteuid().as_raw();
     if owner == own {
         return Ok(());
     }
     Err(refused(format!(
-        "{path} is the user {owner}'s, and this runs as {own}: run it as the controller's user, with Debian packages by `runuser -u maille -- maille-controller recover …`"
+        "{path} is owned by user {owner}, but this command runs as user {own}; run it as the \
+         controller's user (with the Debian packages: `runuser -u maille -- maille-controller \
+         recover …`)"
     )))
 }
 
@@ -79,12 +82,15 @@ fn plan(config: &Config, state: &State, others: &[String]) -> String {
     let time =
         Timestamp::from_millisecond(time).map_or_else(|_| "?".into(), |time| time.to_string());
     format!(
-        "{} of {} goes on as the only member of cluster {}, with all that it holds:\n  \
-         last entry  {}, of {time}\n  \
-         mesh        index {}, {objects} objects, {} instances\n  \
+        "Recovery makes {} (controller {}) the only member of cluster {} and keeps all of its \
+         data:\n  \
+         last entry  {}, written {time}\n  \
+         mesh        index {}, objects {objects}, instances {}\n  \
          dropped     {}\n\
-         What only those who are dropped have, from about that time on, is lost. Their disks can take no part in this mesh again, so be sure that they are lost or stopped \
-         for good. Where several disks are left, recover only the one with the last entry.\n",
+         Writes that only the dropped members have, from about that time on, are lost. Their data \
+         directories can never rejoin this mesh, so make sure that those members are lost or \
+         permanently stopped. If several data directories survive, recover only the one with the \
+         highest last entry.\n",
         config.data_dir.display(),
         config.name,
         state.cluster_id(),

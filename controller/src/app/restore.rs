@@ -28,7 +28,7 @@ pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), Failure> {
         Ok(_) => restore_from(config, &file),
         Err(source) => Err(Failure::Read {
             path: file.clone(),
-            remedy: "it is to hold what comes by standard input",
+            remedy: "the snapshot from standard input could not be copied to this temporary file",
             source,
         }),
     };
@@ -46,10 +46,12 @@ fn check_user(secrets: &Path, own: u32) -> Result<(), Failure> {
     }
     let path = secrets.display();
     let why = format!(
-        "{path} is the user {owner}'s, and this runs as root: run it as the controller's user, with Debian packages by `runuser -u maille -- maille-controller restore …`; where root runs the controller, give it the secrets"
+        "{path} is owned by user {owner}, but this command runs as root; run it as the \
+         controller's user (with the Debian packages: `runuser -u maille -- maille-controller \
+         restore …`). If the controller runs as root, make root the owner of the secrets"
     );
     Err(Failure::Refused {
-        part: "the restore",
+        action: "restore the snapshot",
         source: why.into(),
     })
 }
@@ -59,10 +61,10 @@ fn new_file(path: &Path) -> Result<File, Failure> {
     File::create_new(path).map_err(|failure| {
         let path = path.display();
         let why = format!(
-            "what comes by standard input is kept as {path} meanwhile, and that cannot be made ({failure}); move what is there, or name it with --snapshot"
+            "cannot create the temporary file {path} for the snapshot from standard input: {failure}; move any existing file away, or pass it with --snapshot"
         );
         Failure::Refused {
-            part: "the restore",
+            action: "restore the snapshot",
             source: why.into(),
         }
     })
@@ -76,8 +78,9 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), Failure> {
     let check = |state: &State| {
         identity::check_key(state, &keyring).map_err(|failure| {
             format!(
-                "nothing could be issued after this restore: {failure}. Make the new cluster's secrets with `maille-controller init --keep-kek-of` and the old one's secrets \
-                 (docs/recovery.md)"
+                "the restored cluster could not issue certificates: {failure}. Create the new \
+                 cluster's secrets with `maille-controller init --keep-kek-of OLD_SECRETS` (see \
+                 docs/guides/backup-and-restore.md)"
             )
         })
     };
@@ -92,7 +95,8 @@ fn restore_from(config: &Config, snapshot: &Path) -> Result<(), Failure> {
         restored.incarnation
     );
     eprintln!(
-        "next: start it with `maille-controller run --config FILE`, then add the other controllers by `maille token create --controller` and joinTokenFile"
+        "next: start this controller with `maille-controller run --config FILE`, then add the \
+         other controllers with `maille token create --controller` and joinTokenFile"
     );
     Ok(())
 }
@@ -124,7 +128,7 @@ mod tests {
         fs::write(&path, "the only one").unwrap();
         let refused = new_file(&path).unwrap_err();
         let why = refused.source().unwrap().to_string();
-        assert!(why.contains("data.snapshot meanwhile"), "{why}");
+        assert!(why.contains("data.snapshot for the snapshot"), "{why}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "the only one");
     }
 }

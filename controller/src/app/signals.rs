@@ -24,8 +24,8 @@ impl Signals {
     /// Returns once the process is told to stop.
     pub(super) async fn told(&mut self) {
         tokio::select! {
-            _ = self.terminate.recv() => info!("told to stop (SIGTERM)"),
-            _ = self.interrupt.recv() => info!("told to stop (SIGINT)"),
+            _ = self.terminate.recv() => info!("received SIGTERM; shutting down"),
+            _ = self.interrupt.recv() => info!("received SIGINT; shutting down"),
         }
     }
 

@@ -35,7 +35,11 @@ pub(super) fn watch(stage: &Stage, xds: Xds, raft: Raft, few: u32, cut_off: watc
             if *cut_off.borrow() {
                 let leaving = xds.send_to_others(usize::try_from(pace(own)).unwrap_or(usize::MAX));
                 if leaving > 0 {
-                    info!(own, leaving, "is cut off, and sends clients to the others");
+                    info!(
+                        own,
+                        leaving,
+                        "partitioned from the cluster; moving xDS clients to other controllers"
+                    );
                 }
                 continue;
             }
@@ -46,7 +50,12 @@ pub(super) fn watch(stage: &Stage, xds: Xds, raft: Raft, few: u32, cut_off: watc
             let others = Peers::streams(&raft).await;
             let leaving = surplus(own, &others, few);
             if leaving > 0 {
-                info!(own, ?others, leaving, "has more than its share of clients");
+                info!(
+                    own,
+                    ?others,
+                    leaving,
+                    "rebalancing xDS clients to other controllers"
+                );
                 xds.send_away(usize::try_from(leaving).unwrap_or(usize::MAX));
             }
         }

@@ -24,7 +24,7 @@ fn filter(
     let read = std::io::stdin().read_to_string(&mut text);
     read.map_err(|source| Failure::Read {
         path: "-".into(),
-        remedy: "give it workloads in YAML or JSON on standard input",
+        remedy: "pass workload manifests as YAML or JSON on standard input",
         source,
     })?;
     let (text, reports) = with(&text)?;

@@ -87,7 +87,7 @@ impl std::str::FromStr for PullPolicy {
         let all = [Self::Always, Self::IfNotPresent, Self::Never];
         let found = all.into_iter().find(|policy| policy.name() == text);
         found.ok_or_else(|| {
-            format!("`{text}` is no pull policy; use `Always`, `IfNotPresent` or `Never`")
+            format!("`{text}` is not a pull policy; use `Always`, `IfNotPresent` or `Never`")
         })
     }
 }
@@ -103,7 +103,7 @@ impl Injection {
             source,
         })?;
         let read = |mut file: Fields, mistakes: &mut Mistakes| {
-            let why = "the mesh's, as in every controller's configuration";
+            let why = "set it to the mesh's trust domain, as in the controllers' configuration";
             let trust_domain = file.required("trustDomain", why, mistakes);
             let trust_domain = trust_domain.and_then(|at| checked_trust_domain(at, mistakes));
             let injection = read_injection(&mut file, true, mistakes);
@@ -132,7 +132,7 @@ pub(super) fn read_webhook(
     let service = fields.text("service", mistakes);
     fields.finish(&["listen", "service"], mistakes);
     if !has_kubernetes {
-        let text = "needs `kubernetes`, whose API server asks there";
+        let text = "requires `kubernetes`, because the Kubernetes API server calls the webhook";
         mistakes.add("webhook", line, text);
     }
     let taken = [
@@ -144,7 +144,7 @@ pub(super) fn read_webhook(
     for (name, address) in taken {
         if overlap(listen, address) {
             let text =
-                format!("is {listen}, which listen.{name} has already; give each its own port");
+                format!("is {listen}, which listen.{name} already uses; give each its own port");
             mistakes.add("webhook.listen", line, text);
         }
     }
@@ -164,7 +164,7 @@ fn checked_service(
     {
         return Some(value);
     }
-    let text = format!("`{value}` is not how the API server names a service; write `{SERVICE}`");
+    let text = format!("`{value}` is not a Kubernetes Service DNS name; use `{SERVICE}`");
     mistakes.add(field, line, text);
     None
 }
@@ -178,13 +178,14 @@ pub(super) fn read_injection(
     let mut fields = file.fields("injection", mistakes);
     if fields.is_empty() {
         if wanted {
-            let text = "is missing: say what pods get (proxyImage, initImage, controllers)";
+            let text =
+                "is missing: configure sidecar injection (proxyImage, initImage, controllers)";
             mistakes.add("injection", 0, text);
         }
         return None;
     }
-    let proxy_image = fields.required("proxyImage", "the sidecar's image", mistakes);
-    let why = "the image of maille-init, which redirects traffic";
+    let proxy_image = fields.required("proxyImage", "set it to the sidecar image", mistakes);
+    let why = "set it to the image of maille-init, which redirects traffic";
     let init_image = fields.required("initImage", why, mistakes);
     let envoy_image = fields.text("envoyImage", mistakes);
     let policy = fields.text("imagePullPolicy", mistakes);
@@ -227,12 +228,12 @@ pub(super) fn read_injection(
 
 fn read_controllers(fields: &mut Fields, mistakes: &mut Mistakes) -> Vec<String> {
     let Some(At { field, line, value }) = fields.texts("controllers", mistakes) else {
-        let text = "is missing: say where pods reach the controllers, `host:port`";
+        let text = "is missing: list the `host:port` addresses at which pods reach the controllers";
         mistakes.add("injection.controllers", 0, text);
         return Vec::new();
     };
     if value.is_empty() {
-        mistakes.add(field.clone(), line, "names no controller");
+        mistakes.add(field.clone(), line, "must list at least one controller");
     }
     let mut checked = Vec::new();
     for (place, value) in value.into_iter().enumerate() {
@@ -252,7 +253,7 @@ fn read_resolvers(fields: &mut Fields, mistakes: &mut Mistakes) -> Vec<IpAddr> {
         match text.parse() {
             Ok(address) => checked.push(address),
             Err(_) => {
-                let text = format!("`{text}` is no address");
+                let text = format!("`{text}` is not an IP address");
                 mistakes.add(format!("{field}[{place}]"), line, text);
             }
         }

@@ -13,7 +13,7 @@ const MAX_DOMAIN: usize = 253;
 const MAX_FOUNDERS: u64 = 9;
 /// What a name may be, for those who have to choose one.
 const NAME_RULE: &str =
-    "use a–z, 0–9 and `-`, which stands at neither end, and no more than 63 of them";
+    "use at most 63 characters of a–z, 0–9 and `-`, with no `-` at the start or end";
 
 /// What others call this controller, beside where they reach it.
 pub(super) struct Place {
@@ -36,13 +36,17 @@ pub(super) fn read_name(file: &mut Fields, host: &str, mistakes: &mut Mistakes) 
     match file.text("name", mistakes) {
         Some(At { value, .. }) if is_name(&value) => Some(value),
         Some(At { field, line, value }) => {
-            mistakes.add(field, line, format!("`{value}` is no name: {NAME_RULE}"));
+            mistakes.add(
+                field,
+                line,
+                format!("`{value}` is not a valid name: {NAME_RULE}"),
+            );
             None
         }
         None if is_name(host) => Some(host.to_owned()),
         None => {
             let text = format!(
-                "is missing, and this host's own, `{host}`, cannot stand for it: {NAME_RULE}"
+                "is missing, and the host name `{host}` is not a valid default: {NAME_RULE}"
             );
             mistakes.add("name", 0, text);
             None
@@ -81,7 +85,7 @@ pub(super) fn read_advertise(
             mistakes.add(
                 format!("advertise.{name}"),
                 0,
-                format!("is missing: listen.{name} is {listening}, which nobody can call; write `host:port`"),
+                format!("is missing: listen.{name} is {listening}, which others cannot connect to; set a `host:port`"),
             );
             None
         }
@@ -109,7 +113,7 @@ fn checked_domain(
         return Some(value);
     }
     let text = format!(
-        "`{value}` is no domain; write it without dots at its ends, for example `peers.mesh.example.com`"
+        "`{value}` is not a valid domain; use one without leading or trailing dots, for example `peers.mesh.example.com`"
     );
     mistakes.add(field, line, text);
     None
@@ -157,7 +161,7 @@ pub(super) fn host_port(
     mistakes.add(
         field,
         line,
-        format!("`{value}` is no `host:port`; an IPv6 address stands in brackets"),
+        format!("`{value}` is not a valid `host:port`; put an IPv6 address in brackets"),
     );
     None
 }

@@ -91,11 +91,11 @@ impl Fields {
             }),
             // Without quotes `off` and `no` are truth values, and `1.5` is a number.
             Node::Truth(_) | Node::Other(_) => {
-                mistakes.add(field, line, "must be a text; write it in quotes");
+                mistakes.add(field, line, "must be a string; put it in quotes");
                 None
             }
             _ => {
-                mistakes.add(field, line, "must be a text that is not empty");
+                mistakes.add(field, line, "must be a non-empty string");
                 None
             }
         }
@@ -121,7 +121,7 @@ impl Fields {
         match value {
             Node::Number(value) => Some(At { field, line, value }),
             _ => {
-                mistakes.add(field, line, "must be a whole number, 0 or more");
+                mistakes.add(field, line, "must be an integer, 0 or more");
                 None
             }
         }
@@ -153,7 +153,7 @@ impl Fields {
                 Node::Truth(truth) => truth.to_string(),
                 _ => {
                     let field = format!("{}.{name}", fields.path);
-                    mistakes.add(field, line, "must be a text");
+                    mistakes.add(field, line, "must be a string");
                     continue;
                 }
             };
@@ -175,7 +175,7 @@ impl Fields {
                 _ => mistakes.add(
                     format!("{field}[{place}]"),
                     line,
-                    "must be a text that is not empty",
+                    "must be a non-empty string",
                 ),
             }
         }
@@ -221,7 +221,7 @@ impl Fields {
             mistakes.add(
                 self.path_of(name),
                 *line,
-                format!("is not known; there are {known}"),
+                format!("is not a known field; known fields: {known}"),
             );
         }
     }

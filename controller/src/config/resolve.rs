@@ -67,6 +67,8 @@ pub(super) fn resolve_with<T>(
         Top::new()
     } else {
         serde_saphyr::from_str(text).map_err(|failure| {
+            // The default formatter gives advice about the library's API.
+            let failure = failure.render_with_formatter(&serde_saphyr::UserMessageFormatter);
             vec![Mistake {
                 field: String::new(),
                 line: 0,
@@ -91,12 +93,12 @@ fn read(mut file: Fields, host: &str, mistakes: &mut Mistakes) -> Option<Config>
     let name = naming::read_name(&mut file, host, mistakes);
     let data_dir = file.required(
         "dataDir",
-        "say where log, database and snapshots are to live",
+        "set it to the directory for the Raft log, the database and snapshots",
         mistakes,
     );
     let secrets = file.required(
         "secrets",
-        "name the directory that `maille-controller init` made",
+        "set it to the directory that `maille-controller init` created",
         mistakes,
     );
     let trust_domain = file.required("trustDomain", "for example `mesh.example.com`", mistakes);
@@ -208,7 +210,7 @@ pub(super) fn checked_trust_domain(
     mistakes.add(
         field,
         line,
-        format!("`{value}` is no trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"),
+        format!("`{value}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"),
     );
     None
 }
@@ -234,7 +236,7 @@ fn read_listen(file: &mut Fields, mistakes: &mut Mistakes) -> Listen {
                     format!("listen.{name}"),
                     *line,
                     format!(
-                        "is {address}, which listen.{other} has already; give each its own port"
+                        "is {address}, which listen.{other} already uses; give each its own port"
                     ),
                 );
             }
@@ -272,7 +274,7 @@ pub(super) fn socket_address(
     mistakes.add(
         field,
         line,
-        format!("`{value}` is no address to listen at; write `0.0.0.0:{port}` or `[::1]:{port}`"),
+        format!("`{value}` is not a valid listen address; use, for example, `0.0.0.0:{port}` or `[::1]:{port}`"),
     );
     anywhere
 }
@@ -315,27 +317,27 @@ fn read_founding(
         (Some(1..), Some(token)) => mistakes.add(
             "joinTokenFile",
             token.line,
-            "stands beside bootstrapExpect; a controller either founds a cluster or joins one: take one of them out",
+            "conflicts with bootstrapExpect: a controller either bootstraps a cluster or joins one; remove one of the two",
         ),
         (None | Some(0), None) => mistakes.add(
             "bootstrapExpect",
             expect_line,
-            "is missing: say how many controllers found the cluster (1, 3 or 5), or give joinTokenFile to join one",
+            "is missing: set the number of controllers that bootstrap the cluster (1, 3 or 5), or set joinTokenFile to join an existing cluster",
         ),
         (Some(expect), None) if expect > 9 || expect % 2 == 0 => mistakes.add(
             "bootstrapExpect",
             expect_line,
-            format!("is {expect}; use 1, 3 or 5: an even number survives no more failures than the odd one below it"),
+            format!("is {expect}; use 1, 3 or 5: an even number tolerates no more failures than the odd number below it"),
         ),
         (Some(expect), None) if expect > 1 && (checked.len() as u64) + 1 < expect => mistakes.add(
             "peers",
             expect_line,
-            format!("names {} controller(s), but bootstrapExpect is {expect}; name all of them", checked.len()),
+            format!("lists {} of the controllers, but bootstrapExpect is {expect}; list all of them", checked.len()),
         ),
         (None | Some(0), Some(token)) if checked.is_empty() => mistakes.add(
             "peers",
             token.line,
-            "is empty: name the peer port of at least one controller of the cluster to join",
+            "is empty: list the peer address of at least one controller of the cluster to join",
         ),
         _ => {}
     }
@@ -359,7 +361,7 @@ fn read_snapshots(file: &mut Fields, mistakes: &mut Mistakes) -> (u64, u64) {
         mistakes.add(
             field.clone(),
             *line,
-            format!("must be 1 or more; leave it out for {SNAPSHOT_EVERY}"),
+            format!("must be 1 or more; omit it for the default of {SNAPSHOT_EVERY}"),
         );
     }
     let every = every.map_or(SNAPSHOT_EVERY, |at| at.value);
@@ -376,7 +378,8 @@ fn read_count(file: &mut Fields, name: &'static str, default: u32, mistakes: &mu
     match u32::try_from(value) {
         Ok(value @ 1..) => value,
         _ => {
-            let text = format!("is {value}; use 1 or more, or leave it out for {default}");
+            let text =
+                format!("is {value}; use 1 or more, or omit it for the default of {default}");
             mistakes.add(field, line, text);
             default
         }
@@ -391,8 +394,9 @@ fn read_load_report_seconds(file: &mut Fields, mistakes: &mut Mistakes) -> u64 {
         return value;
     }
     let (least, most) = LOAD_REPORT_RANGE.into_inner();
-    let text =
-        format!("is {value}; use {least} to {most}, or leave it out for {LOAD_REPORT_SECONDS}");
+    let text = format!(
+        "is {value}; use {least} to {most}, or omit it for the default of {LOAD_REPORT_SECONDS}"
+    );
     mistakes.add(field, line, text);
     LOAD_REPORT_SECONDS
 }
@@ -414,7 +418,7 @@ fn read_duration(
     let wrong = match parsed {
         Some(span) if range.contains(&span) => return span,
         Some(_) => format!("`{value}` is out of range; use {spoken}"),
-        None => format!("`{value}` is no duration; write `24h` or `90m`"),
+        None => format!("`{value}` is not a duration; use, for example, `24h` or `90m`"),
     };
     mistakes.add(field, line, wrong);
     default
@@ -425,8 +429,16 @@ fn read_root(file: &mut Fields, mistakes: &mut Mistakes) -> Option<RootFiles> {
     if fields.is_empty() {
         return None;
     }
-    let certificate = fields.required("certificate", "the root's PEM file", mistakes);
-    let key = fields.required("key", "the root key's PEM file (PKCS#8, P-256)", mistakes);
+    let certificate = fields.required(
+        "certificate",
+        "set it to the PEM file of the root certificate",
+        mistakes,
+    );
+    let key = fields.required(
+        "key",
+        "set it to the PEM file of the root key (PKCS#8, P-256)",
+        mistakes,
+    );
     fields.finish(&["certificate", "key"], mistakes);
     Some(RootFiles {
         certificate: PathBuf::from(certificate?.value),
@@ -452,13 +464,17 @@ fn read_kubernetes(file: &mut Fields, mistakes: &mut Mistakes) -> Option<Kuberne
                 field,
                 line,
                 format!(
-                    "`{value}` is unknown; write `{POD_CREDENTIALS}`, or name a `kubeconfig` instead"
+                    "`{value}` is not supported; use `{POD_CREDENTIALS}`, or set `kubeconfig` instead"
                 ),
             );
             None
         }
         (Some(_), Some(At { field, line, .. })) => {
-            mistakes.add(field, line, "stands beside `kubeconfig`; leave one out");
+            mistakes.add(
+                field,
+                line,
+                "conflicts with `kubeconfig`; remove one of the two",
+            );
             None
         }
         (None, None) => None,
@@ -483,7 +499,7 @@ fn read_log(file: &mut Fields, mistakes: &mut Mistakes) -> Log {
             mistakes.add(
                 field,
                 line,
-                format!("`{value}` is no format; use `text` or `json`"),
+                format!("`{value}` is not a log format; use `text` or `json`"),
             );
             LogFormat::Text
         }

@@ -70,13 +70,16 @@ fn what_cannot_follow_from_the_hosts_name_is_asked_for() {
     };
     let shown = refused("C_1", POD);
     assert!(
-        shown.contains("name: is missing, and this host's own, `C_1`"),
+        shown.contains("name: is missing, and the host name `C_1`"),
         "{shown}"
     );
     let shown = refused("c1", POD);
-    assert!(shown.contains("peers: names 0 controller(s)"), "{shown}");
+    assert!(
+        shown.contains("peers: lists 0 of the controllers"),
+        "{shown}"
+    );
     let shown = refused("c-1", &POD.replace("peers.system.svc", ".svc."));
-    assert!(shown.contains("`.svc.` is no domain"), "{shown}");
+    assert!(shown.contains("`.svc.` is not a valid domain"), "{shown}");
 }
 
 #[test]
@@ -90,13 +93,13 @@ fn every_mistake_is_reported_at_once() {
     check(
         "name: C_1\nbootstrapExpect: 2\nlisten:\n  xds: nowhere\n  health: 127.0.0.1:4701\n  peers: 127.0.0.1\nleafLifetime: 1y\nnmae: c1\n",
         &[
-            "line 1: name: `C_1` is no name",
-            "line 8: nmae: is not known; there are name, dataDir",
+            "line 1: name: `C_1` is not a valid name",
+            "line 8: nmae: is not a known field; known fields: name, dataDir",
             "dataDir: is missing",
             "secrets: is missing",
             "trustDomain: is missing",
-            "listen.xds: `nowhere` is no address",
-            "listen.health: is 127.0.0.1:4701, which listen.peers has already",
+            "listen.xds: `nowhere` is not a valid listen address",
+            "listen.health: is 127.0.0.1:4701, which listen.peers already uses",
             "line 2: bootstrapExpect: is 2; use 1, 3 or 5",
             "line 7: leafLifetime: `1y` is ",
             "advertise.xds: is missing",
@@ -108,7 +111,7 @@ fn every_mistake_is_reported_at_once() {
 #[test]
 fn a_field_with_nothing_behind_it_is_missing() {
     let text = SMALLEST.replace("dataDir: /data", "dataDir:");
-    check(&text, &["dataDir: is missing: say where"]);
+    check(&text, &["dataDir: is missing: set it to the directory"]);
 }
 
 #[test]
@@ -116,34 +119,40 @@ fn relations_between_fields_are_checked() {
     for (change, expected) in [
         (
             "bootstrapExpect: 1\njoinTokenFile: /t",
-            "a controller either founds a cluster or joins one",
+            "a controller either bootstraps a cluster or joins one",
         ),
         (
             "bootstrapExpect: 3\npeers: ['a:1']",
-            "names 1 controller(s), but bootstrapExpect is 3",
+            "lists 1 of the controllers, but bootstrapExpect is 3",
         ),
         (
             "joinTokenFile: /t",
-            "name the peer port of at least one controller",
+            "list the peer address of at least one controller",
         ),
-        ("", "say how many controllers found the cluster"),
-        ("bootstrapExpect: 1\npeers: ['a']", "`a` is no `host:port`"),
+        (
+            "",
+            "set the number of controllers that bootstrap the cluster",
+        ),
+        (
+            "bootstrapExpect: 1\npeers: ['a']",
+            "`a` is not a valid `host:port`",
+        ),
         (
             "bootstrapExpect: 1\npeers: ['::1:5']",
-            "an IPv6 address stands in brackets",
+            "put an IPv6 address in brackets",
         ),
-        ("bootstrapExpect: -1", "must be a whole number"),
+        ("bootstrapExpect: -1", "must be an integer"),
         (
             "bootstrapExpect: 1\nroot: {key: /k}",
             "root.certificate: is missing",
         ),
         (
             "bootstrapExpect: 1\nlog: {level: '=,', format: xml}",
-            "`xml` is no format",
+            "`xml` is not a log format",
         ),
         (
             "bootstrapExpect: 1\nlog: {level: off}",
-            "log.level: must be a text; write it in quotes",
+            "log.level: must be a string; put it in quotes",
         ),
         ("bootstrapExpect: 1\nleafLifetime: 30s", "use 1m to 48h"),
         (
@@ -152,41 +161,41 @@ fn relations_between_fields_are_checked() {
         ),
         (
             "bootstrapExpect: 1\nacceptPerSecond: 0",
-            "is 0; use 1 or more, or leave it out for 500",
+            "is 0; use 1 or more, or omit it for the default of 500",
         ),
         (
             "bootstrapExpect: 1\nmoveStreamsAbove: 0",
-            "is 0; use 1 or more, or leave it out for 10",
+            "is 0; use 1 or more, or omit it for the default of 10",
         ),
         (
             "bootstrapExpect: 1\nloadReportSeconds: 0",
-            "is 0; use 1 to 60, or leave it out for 10",
+            "is 0; use 1 to 60, or omit it for the default of 10",
         ),
         ("bootstrapExpect: 1\nloadReportSeconds: 61", "use 1 to 60"),
         ("bootstrapExpect: 1\nsnapshotEvery: 0", "must be 1 or more"),
         (
             "bootstrapExpect: 1\nkubernetes: {credentials: token}",
-            "`token` is unknown; write `pod`, or name a `kubeconfig`",
+            "`token` is not supported; use `pod`, or set `kubeconfig`",
         ),
         (
             "bootstrapExpect: 1\nkubernetes: {credentials: pod, kubeconfig: /k}",
-            "stands beside `kubeconfig`; leave one out",
+            "conflicts with `kubeconfig`; remove one of the two",
         ),
         (
             "bootstrapExpect: 1\nwebhook: {listen: '127.0.0.1:4702'}",
-            "webhook: needs `kubernetes`",
+            "webhook: requires `kubernetes`",
         ),
         (
             "bootstrapExpect: 1\nwebhook: {listen: '127.0.0.1:4702'}",
-            "is 127.0.0.1:4702, which listen.admin has already",
+            "is 127.0.0.1:4702, which listen.admin already uses",
         ),
         (
             "bootstrapExpect: 1\nwebhook: {service: maille-webhook}",
-            "write `maille-webhook.maille-system.svc`",
+            "use `maille-webhook.maille-system.svc`",
         ),
         (
             "bootstrapExpect: 1\nwebhook: {service: a.b.svc}",
-            "injection: is missing: say what pods get",
+            "injection: is missing: configure sidecar injection",
         ),
         (
             "bootstrapExpect: 1\ninjection: {nativeSidecars: 1, imagePullPolicy: Sometimes}",
@@ -198,7 +207,7 @@ fn relations_between_fields_are_checked() {
         ),
         (
             "bootstrapExpect: 1\ninjection: {nativeSidecars: 1, imagePullPolicy: Sometimes}",
-            "`Sometimes` is no pull policy",
+            "`Sometimes` is not a pull policy",
         ),
     ] {
         let text = SMALLEST.replace("bootstrapExpect: 1", change);

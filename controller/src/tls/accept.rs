@@ -82,7 +82,7 @@ impl Caller {
                 format!("the holder of a certificate for {}", leaf.common_name)
             }
             (None, None, Some(user)) => format!("local user {user}"),
-            (None, None, None) => "nobody known".to_owned(),
+            (None, None, None) => "an anonymous client".to_owned(),
         };
         match self.remote {
             Some(remote) => format!("{name} at {remote}"),
@@ -163,7 +163,7 @@ async fn run(
         let (socket, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(failure) => {
-                warn!(port = name, %failure, "could not accept a connection");
+                warn!(port = name, %failure, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -181,7 +181,7 @@ async fn run(
             match shaken {
                 // An error means that the server has stopped taking connections.
                 Ok(connection) => drop(ready.send(Ok(connection)).await),
-                Err(failure) => debug!(port = name, %remote, %failure, "a handshake failed"),
+                Err(failure) => debug!(port = name, %remote, %failure, "TLS handshake failed"),
             }
         });
     }

@@ -54,7 +54,7 @@ impl Connector {
             .map_err(|_| {
                 io::Error::new(
                     io::ErrorKind::TimedOut,
-                    format!("{address} did not answer in 5 s"),
+                    format!("connecting to {address} timed out after 5 s"),
                 )
             })?
     }

@@ -122,14 +122,14 @@ pub async fn serve<S, B>(
                     match tokio::time::timeout(LEAVE_LIMIT, driving).await {
                         Ok(ended) => ended,
                         Err(_) => {
-                            debug!(?remote, "cuts a connection off that did not leave");
+                            debug!(?remote, "closing a connection that did not drain in time");
                             return;
                         }
                     }
                 }
             };
             if let Err(failure) = ended {
-                debug!(?remote, %failure, "a connection ended");
+                debug!(?remote, %failure, "a connection closed with an error");
             }
         });
     }

@@ -63,7 +63,7 @@ impl WaitingRoom {
         if waiting.count == PLACES_OF_ONE {
             if !waiting.is_told {
                 waiting.is_told = true;
-                warn!(port = self.port, %address, "{PLACES_OF_ONE} connections from one address, or one /64 of IPv6, have not shaken hands yet; further ones are closed");
+                warn!(port = self.port, %address, "{PLACES_OF_ONE} connections from one address (or one IPv6 /64) have not completed the TLS handshake; closing further connections from it");
             }
             return None;
         }
