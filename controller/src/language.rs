@@ -94,7 +94,7 @@ pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading 
             match seen.get(&written.key) {
                 Some((file, position)) => {
                     let message = format!(
-                        "{} stands twice, first at {file}:{}; leave one out",
+                        "{} is defined twice, first at {file}:{}; remove one",
                         written.key, position.line
                     );
                     reading
@@ -126,7 +126,7 @@ fn key(object: &AnyObject) -> ObjectKey {
 fn document(node: &Node, findings: &mut Findings) -> Option<AnyObject> {
     let Value::Map(entries) = &node.value else {
         let message = format!(
-            "an object with apiVersion, kind, metadata and spec belongs here, not {}",
+            "expected an object with apiVersion, kind, metadata and spec, found {}",
             node.describe()
         );
         findings.error(node.position, "", message);
@@ -141,7 +141,7 @@ fn document(node: &Node, findings: &mut Findings) -> Option<AnyObject> {
             "spec" => walk(value, &Shape::Object(tables::spec(kind)), "spec", findings),
             other => {
                 let message = format!(
-                    "there is no field `{other}`; known here: apiVersion, kind, metadata, spec"
+                    "unknown field `{other}`; valid fields: apiVersion, kind, metadata, spec"
                 );
                 findings.error(key.position, other, message);
             }
@@ -182,7 +182,7 @@ fn metadata(node: &Node, kind: Kind, findings: &mut Findings) {
     for (key, value) in entries {
         if SERVER_FIELDS.contains(&key.name.as_str()) {
             let message = format!(
-                "`{}` is written by a Kubernetes API server; take it out",
+                "`{}` is set by the Kubernetes API server; remove it",
                 key.name
             );
             findings.error(key.position, shape::join("metadata", &key.name), message);
@@ -206,7 +206,7 @@ fn settings_place(metadata: &Node, findings: &mut Findings) {
             continue;
         };
         if node.text().is_some_and(|text| text != only) {
-            let message = format!("there is one MeshSettings; its {field} is `{only}`");
+            let message = format!("a mesh has only one MeshSettings; its {field} must be `{only}`");
             findings.error(node.position, format!("metadata.{field}"), message);
         }
     }
@@ -226,11 +226,7 @@ fn typed(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> 
             let cause = std::error::Error::source(&error)
                 .map(ToString::to_string)
                 .unwrap_or_default();
-            findings.error(
-                node.position,
-                "",
-                format!("this does not read as {kind}: {cause}"),
-            );
+            findings.error(node.position, "", format!("invalid {kind}: {cause}"));
             None
         }
     }

@@ -34,7 +34,7 @@ impl Subject<'_> {
         let mut seen = std::collections::BTreeSet::new();
         for (path, item) in items {
             if !seen.insert(item) {
-                self.error(path, format!("this {what} stands twice; leave one out"));
+                self.error(path, format!("duplicate {what}; remove one"));
             }
         }
     }

@@ -21,7 +21,7 @@ type Column = (&'static str, &'static str, &'static str);
 /// A rule in CEL and what is said where it does not hold.
 type Rule = (String, String);
 
-const HEAD: &str = "# Made from the tables in controller/src/language; `MAILLE_REFERENCE=write cargo test -p maille-controller definitions` makes it anew.\n";
+const HEAD: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
 
 /// The file `charts/maille-crds/templates/<plural>.yaml`.
 ///
@@ -109,11 +109,11 @@ fn rules(kind: Kind) -> Vec<Rule> {
     let (rule, message) = match kind {
         Kind::AuthorizationPolicy => (
             "!(has(self.spec.selector) && has(self.spec.targetRef))",
-            "selector and targetRef exclude each other; keep one".to_owned(),
+            "selector and targetRef are mutually exclusive; remove one".to_owned(),
         ),
         Kind::MeshSettings => {
             let rule = format!("self.metadata.name == '{SETTINGS_NAME}'");
-            let message = format!("there is one MeshSettings; its name is {SETTINGS_NAME}");
+            let message = format!("the MeshSettings resource must be named {SETTINGS_NAME}");
             return vec![(rule, message)];
         }
         _ => return Vec::new(),
@@ -155,7 +155,7 @@ fn object(fields: &[Field]) -> Value {
         let misread = field.misread().map(|name| {
             let mut schema = schema.clone();
             schema["description"] = format!(
-                "The same as `{}`, which is `{name}` where it has no quotes.",
+                "Alias of `{}`, which YAML 1.1 parsers read as `{name}` when it is not quoted.",
                 field.name
             )
             .into();
@@ -178,7 +178,7 @@ fn object(fields: &[Field]) -> Value {
 fn described(field: &Field) -> String {
     match field.absent {
         Absent::Refused => field.doc.to_owned(),
-        Absent::Means(meaning) => format!("{} Where it is absent: {meaning}.", field.doc),
+        Absent::Means(meaning) => format!("{} Default: {meaning}.", field.doc),
     }
 }
 
@@ -191,7 +191,7 @@ fn shape(shape: &Shape) -> Value {
                 let rule = format!("(self.type == '{tag}') == has(self.{field})");
                 (
                     rule,
-                    format!("{field} belongs to the type {tag}, and to no other"),
+                    format!("{field} must be set if and only if type is {tag}"),
                 )
             };
             validate(&mut schema, variants.iter().map(rule).collect());
@@ -241,17 +241,17 @@ fn status() -> Value {
         "type": "object",
         "required": ["type", "status", "reason", "message", "lastTransitionTime"],
         "properties": {
-            "type": text("`Accepted`: whether the mesh has it as it is written. `Live`: whether every proxy has acknowledged it."),
+            "type": text("The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."),
             "status": {"type": "string", "enum": ["True", "False", "Unknown"]},
-            "reason": text("Why, in a word."),
-            "message": text("What is wrong and what to do."),
-            "observedGeneration": {"type": "integer", "format": "int64", "description": "Which version of the object it speaks of."},
+            "reason": text("A machine-readable reason for the status."),
+            "message": text("A description of the problem and how to fix it."),
+            "observedGeneration": {"type": "integer", "format": "int64", "description": "The generation of the resource that this condition describes."},
             "lastTransitionTime": {"type": "string", "format": "date-time"},
         },
     });
     json!({
         "type": "object",
-        "description": "What has become of it; written by the mesh.",
+        "description": "The observed state of the resource, written by the controller.",
         "properties": {
             "conditions": {
                 "type": "array",

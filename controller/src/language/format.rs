@@ -59,7 +59,7 @@ impl Format {
     /// For the reference.
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Any | Self::ApiGroup => "text",
+            Self::Any | Self::ApiGroup => "string",
             Self::Label => "RFC 1123 label",
             Self::Subdomain => "RFC 1123 subdomain",
             Self::LabelKey => "label key",
@@ -68,18 +68,18 @@ impl Format {
             Self::Path => "path",
             Self::PathPrefix => "path, may be empty",
             Self::PathValue => "path or regular expression",
-            Self::PathPattern => "path, or a prefix with `*` at the end",
+            Self::PathPattern => "path, or a prefix ending in `*`",
             Self::HeaderName => "header name",
             Self::HeaderValue => "header value",
             Self::Method => "HTTP method",
             Self::Hostname => "host name",
-            Self::ServerName => "host name, with or without `*.` before it",
+            Self::ServerName => "host name, optionally starting with `*.`",
             Self::Origin => "origin",
             Self::Address => "IP address",
             Self::SocketAddress => "IP address and port",
-            Self::Cidr4 => "IPv4 range",
-            Self::Cidr6 => "IPv6 range",
-            Self::IdentityPattern => "SPIFFE id, or a prefix with `*` at the end",
+            Self::Cidr4 => "IPv4 CIDR",
+            Self::Cidr6 => "IPv6 CIDR",
+            Self::IdentityPattern => "SPIFFE ID, or a prefix ending in `*`",
             Self::Locality => "`<region>` or `<region>/<zone>`",
         }
     }
@@ -90,32 +90,32 @@ impl Format {
             Self::Any | Self::PathValue | Self::ApiGroup => Ok(()),
             Self::Label => expect(is_label(text, 63), || {
                 format!(
-                    "`{text}` is not a name; use up to 63 lower-case letters, digits and `-`, with a letter or digit at both ends"
+                    "`{text}` is not a valid name; use up to 63 lower-case letters, digits and `-`, starting and ending with a letter or digit"
                 )
             }),
             Self::Subdomain => expect(
                 text.len() <= 253 && text.split('.').all(|label| is_label(label, 63)),
                 || {
                     format!(
-                        "`{text}` is not a name; use lower-case letters, digits, `-` and `.`, up to 253"
+                        "`{text}` is not a valid name; use up to 253 lower-case letters, digits, `-` and `.`"
                     )
                 },
             ),
             Self::LabelKey => expect(is_label_key(text), || {
                 format!(
-                    "`{text}` is not a label's key; use up to 63 letters, digits, `-`, `_` and `.`, with a DNS prefix and `/` before it if need be"
+                    "`{text}` is not a valid label key; use up to 63 letters, digits, `-`, `_` and `.`, optionally after a DNS prefix and `/`"
                 )
             }),
             Self::LabelValue => expect(text.is_empty() || is_label_part(text), || {
                 format!(
-                    "`{text}` is not a label's value; use up to 63 letters, digits, `-`, `_` and `.`, with a letter or digit at both ends"
+                    "`{text}` is not a valid label value; use up to 63 letters, digits, `-`, `_` and `.`, starting and ending with a letter or digit"
                 )
             }),
             Self::PortName => expect(
                 is_label(text, 15) && text.bytes().any(|byte| byte.is_ascii_lowercase()),
                 || {
                     format!(
-                        "`{text}` is not a port's name; use up to 15 lower-case letters, digits and `-`, with at least one letter"
+                        "`{text}` is not a valid port name; use up to 15 lower-case letters, digits and `-`, with at least one letter"
                     )
                 },
             ),
@@ -124,26 +124,26 @@ impl Format {
             Self::PathPattern => check_path_pattern(text),
             Self::HeaderName => expect(is_token(text), || {
                 format!(
-                    "`{text}` is not a header's name; use letters, digits and `-`, without a colon"
+                    "`{text}` is not a valid header name; use letters, digits and `-`, without a colon"
                 )
             }),
             Self::HeaderValue => expect(
                 text.bytes()
                     .all(|byte| byte == b'\t' || (byte >= 0x20 && byte != 0x7f)),
                 || {
-                    "a header's value has no control characters and no line ends; take them out"
+                    "a header value must not contain control characters or line breaks; remove them"
                         .to_owned()
                 },
             ),
             Self::Method => expect(
                 is_token(text) && !text.bytes().any(|byte| byte.is_ascii_lowercase()),
-                || format!("`{text}` is not a method; write it in upper case, for example GET"),
+                || format!("`{text}` is not a valid HTTP method; use upper case, for example GET"),
             ),
             Self::Hostname => expect(
                 text.len() <= 253 && text.split('.').all(|label| is_label(label, 63)),
                 || {
                     format!(
-                        "`{text}` is not a host name; write it in lower case, without scheme and port"
+                        "`{text}` is not a valid host name; use lower case, without a scheme or port"
                     )
                 },
             ),
@@ -152,24 +152,24 @@ impl Format {
                 let is_address = name.parse::<IpAddr>().is_ok();
                 expect(!is_address && Self::Hostname.check(name).is_ok(), || {
                     format!(
-                        "`{text}` is not a name that TLS asks for; write `db.example` or `*.example`, in lower case"
+                        "`{text}` is not a valid TLS server name; use a lower-case name such as `db.example` or `*.example`"
                     )
                 })
             }
             Self::Origin => expect(text == "*" || is_origin(text), || {
                 format!(
-                    "`{text}` is not an origin; write `https://shop.example`, `https://*.example`, with or without a port, or `*` for all"
+                    "`{text}` is not a valid origin; use a form such as `https://shop.example` or `https://*.example`, with an optional port, or `*` for all origins"
                 )
             }),
             Self::Address => expect(text.parse::<IpAddr>().is_ok(), || {
-                format!("`{text}` is not an IP address; write 192.0.2.1 or 2001:db8::1")
+                format!("`{text}` is not an IP address such as 192.0.2.1 or 2001:db8::1")
             }),
             Self::SocketAddress => check_socket_address(text),
             Self::Cidr4 => expect(text.parse::<Ipv4Net>().is_ok(), || {
-                format!("`{text}` is not an IPv4 range; write for example 240.0.0.0/4")
+                format!("`{text}` is not an IPv4 CIDR such as 240.0.0.0/4")
             }),
             Self::Cidr6 => expect(text.parse::<Ipv6Net>().is_ok(), || {
-                format!("`{text}` is not an IPv6 range; write for example fd00:1234::/64")
+                format!("`{text}` is not an IPv6 CIDR such as fd00:1234::/64")
             }),
             Self::IdentityPattern => check_identity(text),
             Self::Locality => check_locality(text),
@@ -242,7 +242,9 @@ fn check_path(text: &str) -> Result<(), String> {
         && !text.ends_with("/..")
         && !text.bytes().any(|byte| byte.is_ascii_control());
     expect(clean, || {
-        format!("`{text}` is not a path; start it with `/`, without query, `*`, `//`, `.` and `..`")
+        format!(
+            "`{text}` is not a valid path; it must start with `/` and contain no query, `*`, `//`, or `.` or `..` segments"
+        )
     })
 }
 
@@ -258,7 +260,7 @@ fn check_path_pattern(text: &str) -> Result<(), String> {
 fn check_socket_address(text: &str) -> Result<(), String> {
     let address = text.parse::<SocketAddr>();
     expect(address.is_ok_and(|address| address.port() != 0), || {
-        format!("`{text}` is not an address with a port; write 127.0.0.1:8080 or [::1]:8080")
+        format!("`{text}` is not an IP address and port such as 127.0.0.1:8080 or [::1]:8080")
     })
 }
 
@@ -270,7 +272,7 @@ fn check_identity(text: &str) -> Result<(), String> {
     let whole = text.ends_with('*') || id.is_some_and(|id| id.contains('/') && !id.ends_with('/'));
     expect(fits && whole, || {
         format!(
-            "`{text}` is not a SPIFFE id; write spiffe://<trust domain>/ns/<namespace>/sa/<service account>, with at most one `*`, at the end"
+            "`{text}` is not a valid SPIFFE ID; use spiffe://<trust domain>/ns/<namespace>/sa/<service account>, or a prefix ending in `*`"
         )
     })
 }
@@ -279,6 +281,6 @@ fn check_locality(text: &str) -> Result<(), String> {
     let parts: Vec<&str> = text.split('/').collect();
     expect(
         parts.len() <= 2 && parts.iter().all(|part| is_label_part(part)),
-        || format!("`{text}` is not a locality; write `<region>` or `<region>/<zone>`"),
+        || format!("`{text}` is not a valid locality; use `<region>` or `<region>/<zone>`"),
     )
 }

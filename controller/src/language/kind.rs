@@ -14,7 +14,7 @@ pub(super) fn of(node: &Node, findings: &mut Findings) -> Option<Kind> {
             findings.error(
                 value.position,
                 field,
-                format!("text belongs here, not {}", value.describe()),
+                format!("expected a string, found {}", value.describe()),
             );
             None
         }
@@ -28,7 +28,7 @@ pub(super) fn of(node: &Node, findings: &mut Findings) -> Option<Kind> {
     };
     if kind.api_version() != version {
         let message = format!(
-            "{kind} is of apiVersion `{}`, not `{version}`",
+            "{kind} requires apiVersion `{}`, not `{version}`",
             kind.api_version()
         );
         findings.error(node.nearest("apiVersion"), "apiVersion", message);
@@ -44,11 +44,11 @@ fn unknown(name: &str) -> String {
         .or_else(|| nearest(name, &known))
     {
         Some(near) => format!(
-            "the mesh has no kind `{name}`; did you mean `{near}`? There are {}",
+            "unknown kind `{name}`; did you mean `{near}`? Supported kinds: {}",
             known.join(", ")
         ),
         None => format!(
-            "the mesh has no kind `{name}`; there are {}",
+            "unknown kind `{name}`; supported kinds: {}",
             known.join(", ")
         ),
     }
@@ -93,8 +93,8 @@ pub fn unknown_alias(name: &str) -> String {
     let known = known.join(", ");
     match nearest(name, &all) {
         Some(near) => {
-            format!("there is no kind `{name}`; did you mean `{near}`? Kinds are {known}, or `all`")
+            format!("unknown kind `{name}`; did you mean `{near}`? Use one of {known}, or `all`")
         }
-        None => format!("there is no kind `{name}`; kinds are {known}, or `all`"),
+        None => format!("unknown kind `{name}`; use one of {known}, or `all`"),
     }
 }

@@ -6,7 +6,7 @@ use serde::{
     Deserialize, Deserializer,
     de::{MapAccess, SeqAccess, Visitor},
 };
-use serde_saphyr::{DuplicateKeyPolicy, Location, Spanned};
+use serde_saphyr::{DuplicateKeyPolicy, Location, Spanned, UserMessageFormatter};
 
 use super::problem::Problem;
 
@@ -73,14 +73,17 @@ pub(super) fn read(file: &str, text: &str) -> (Vec<Node>, Option<Problem>) {
 }
 
 fn unreadable(file: &str, error: &serde_saphyr::Error) -> Problem {
-    let text = error.without_snippet().to_string();
+    // The default wording is for programmers, and recommends functions of the parser.
+    let text = error
+        .without_snippet()
+        .render_with_formatter(&UserMessageFormatter);
     // The position stands in its own place; as part of the text it would be said twice.
     let text = text.split(" at line ").next().unwrap_or(&text).to_owned();
     Problem {
         file: file.to_owned(),
         position: error.location().map(Position::from).unwrap_or_default(),
         path: String::new(),
-        message: format!("this is not YAML or JSON: {text}"),
+        message: format!("invalid YAML or JSON: {text}"),
     }
 }
 
@@ -116,11 +119,11 @@ impl Node {
     /// What it is, for a message.
     pub(super) fn describe(&self) -> String {
         match &self.value {
-            Value::Null => "nothing".to_owned(),
-            Value::Bool(value) => format!("the truth value `{value}`"),
+            Value::Null => "null".to_owned(),
+            Value::Bool(value) => format!("the boolean `{value}`"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),
-            Value::Text(text) => format!("the text `{text}`"),
+            Value::Text(text) => format!("the string `{text}`"),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "an object".to_owned(),
         }

@@ -12,7 +12,7 @@ use super::{
 use crate::model::{kinds::Duration, relations::edit_distance};
 
 /// What may stand in a place.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// Named fields.
     Object(&'static [Field]),
@@ -39,7 +39,7 @@ pub enum Shape {
 }
 
 /// A field of an object.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field {
     /// As documents write it.
     pub name: &'static str,
@@ -79,7 +79,7 @@ pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findin
         findings.error(
             node.position,
             path,
-            "there is no value here; give one, or take the field out",
+            "missing value; set one, or remove the field",
         );
         return;
     }
@@ -94,7 +94,7 @@ pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findin
         Shape::Text(format) => walk_text(node, *format, path, findings),
         Shape::Flag if matches!(node.value, Value::Bool(_)) => {}
         Shape::Flag => {
-            let message = format!("`true` or `false` belongs here, not {}", node.describe());
+            let message = format!("expected `true` or `false`, found {}", node.describe());
             findings.error(node.position, path, message);
         }
         Shape::Integer(least, most) => walk_integer(node, *least, *most, path, findings),
@@ -113,7 +113,7 @@ fn walk_object(node: &Node, fields: &[Field], path: &str, findings: &mut Finding
     let Value::Map(entries) = &node.value else {
         let names: Vec<&str> = fields.iter().map(|field| field.name).collect();
         let message = format!(
-            "an object with {} belongs here, not {}",
+            "expected an object with {}, found {}",
             names.join(", "),
             node.describe()
         );
@@ -127,7 +127,7 @@ fn walk_object(node: &Node, fields: &[Field], path: &str, findings: &mut Finding
             findings.error(
                 key.position,
                 here,
-                format!("`{}` stands twice; leave one out", key.name),
+                format!("duplicate key `{}`; remove one", key.name),
             );
             continue;
         }
@@ -151,13 +151,10 @@ fn unknown_field(name: &str, fields: &[Field]) -> String {
     let known: Vec<&str> = fields.iter().map(|field| field.name).collect();
     match nearest(name, &known) {
         Some(near) => format!(
-            "there is no field `{name}`; did you mean `{near}`? Known here: {}",
+            "unknown field `{name}`; did you mean `{near}`? Valid fields: {}",
             known.join(", ")
         ),
-        None => format!(
-            "there is no field `{name}`; known here: {}",
-            known.join(", ")
-        ),
+        None => format!("unknown field `{name}`; valid fields: {}", known.join(", ")),
     }
 }
 
@@ -169,13 +166,13 @@ fn walk_tag(node: &Node, variants: &[(&str, &str)], path: &str, findings: &mut F
         return;
     };
     if node.get(wanted).is_none() {
-        let message = format!("a {tag} needs the field `{wanted}`");
+        let message = format!("type {tag} requires the field `{wanted}`");
         findings.error(node.position, join(path, wanted), message);
     }
     for (_, other) in variants.iter().filter(|(_, field)| field != wanted) {
         if let Some(value) = node.get(other) {
             let message =
-                format!("`{other}` does not belong to type {tag}; take it out, or change the type");
+                format!("`{other}` is not allowed with type {tag}; remove it, or change the type");
             findings.error(value.position, join(path, other), message);
         }
     }
@@ -186,7 +183,7 @@ fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut
         findings.error(
             node.position,
             path,
-            format!("a list belongs here, not {}", node.describe()),
+            format!("expected a list, found {}", node.describe()),
         );
         return;
     };
@@ -194,7 +191,7 @@ fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut
         findings.error(
             node.position,
             path,
-            "the list is empty; at least one belongs here",
+            "the list is empty; add at least one item",
         );
     }
     for (index, value) in items.iter().enumerate() {
@@ -207,7 +204,7 @@ fn walk_map(node: &Node, keys: Format, values: Format, path: &str, findings: &mu
         findings.error(
             node.position,
             path,
-            format!("keys with values belong here, not {}", node.describe()),
+            format!("expected a map, found {}", node.describe()),
         );
         return;
     };
@@ -218,7 +215,7 @@ fn walk_map(node: &Node, keys: Format, values: Format, path: &str, findings: &mu
             findings.error(
                 key.position,
                 here.as_str(),
-                format!("`{}` stands twice; leave one out", key.name),
+                format!("duplicate key `{}`; remove one", key.name),
             );
         }
         if let Err(message) = keys.check(&key.name) {
@@ -239,12 +236,12 @@ fn walk_text(node: &Node, format: Format, path: &str, findings: &mut Findings) {
             findings.error(
                 node.position,
                 path,
-                format!("text belongs here, not {}", node.describe()),
+                format!("expected a string, found {}", node.describe()),
             );
         }
         _ => {
             let message = format!(
-                "text belongs here, not {}; write it in quotes",
+                "expected a string, found {}; put it in quotes",
                 node.describe()
             );
             findings.error(node.position, path, message);
@@ -259,12 +256,12 @@ fn walk_integer(node: &Node, least: i128, most: i128, path: &str, findings: &mut
             findings.error(
                 node.position,
                 path,
-                format!("{number} is out of range; write {least} to {most}"),
+                format!("{number} is out of range; use {least} to {most}"),
             );
         }
         _ => {
             let message = format!(
-                "a whole number from {least} to {most} belongs here, not {}",
+                "expected an integer from {least} to {most}, found {}",
                 node.describe()
             );
             findings.error(node.position, path, message);
@@ -275,7 +272,7 @@ fn walk_integer(node: &Node, least: i128, most: i128, path: &str, findings: &mut
 fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings) {
     let Some(text) = node.text() else {
         let message = format!(
-            "one of {} belongs here, not {}",
+            "expected one of {}, found {}",
             words.join(", "),
             node.describe()
         );
@@ -291,11 +288,11 @@ fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings)
         .collect::<Vec<_>>()
         .join(", ");
     let message = match (words, nearest(text, words)) {
-        ([only], _) => format!("`{text}` is not known here; write `{only}`"),
+        ([only], _) => format!("unsupported value `{text}`; use `{only}`"),
         (_, Some(near)) => {
-            format!("`{text}` is not known here; did you mean `{near}`? There are {known}")
+            format!("unsupported value `{text}`; did you mean `{near}`? Valid values: {known}")
         }
-        (_, None) => format!("`{text}` is not known here; write one of {known}"),
+        (_, None) => format!("unsupported value `{text}`; use one of {known}"),
     };
     findings.error(node.position, path, message);
 }
@@ -308,12 +305,12 @@ fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
             }
         }
         (Value::Integer(number), None) => {
-            let message = format!("{number} has no unit; write `{number}s` or `{number}ms`");
+            let message = format!("{number} has no unit; use `{number}s` or `{number}ms`");
             findings.error(node.position, path, message);
         }
         _ => {
             let message = format!(
-                "a duration such as `10s` belongs here, not {}",
+                "expected a duration such as `10s`, found {}",
                 node.describe()
             );
             findings.error(node.position, path, message);

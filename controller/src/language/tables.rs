@@ -35,79 +35,107 @@ pub const fn spec(kind: Kind) -> &'static [Field] {
 pub const fn about(kind: Kind) -> &'static str {
     match kind {
         Kind::Service => {
-            "A name for a set of workloads. It has a virtual IP of each family and the name `<service>.<namespace>.mesh`; its endpoints are the workloads of its namespace whose labels its selector finds."
+            "A named set of workloads. A Service has one virtual IP per address family and the DNS name `<service>.<namespace>.mesh`. Its endpoints are the workloads in its namespace that match its selector."
         }
         Kind::HttpRoute => {
-            "How requests to a Service are matched, changed and split. Gateway API's HTTPRoute with Services as parents; among several routes of a Service the most exact match wins, as Gateway API says, and of equals the route whose name comes first. What no rule matches is answered with 404. For clients of a namespace that has routes of its own to a Service of another, those alone hold (docs/routes.md)."
+            "Matches, modifies and splits HTTP requests to a Service. This is Gateway API's HTTPRoute with Services as parents. Among the routes of a Service, the most specific match wins, as Gateway API specifies; ties go to the route whose name sorts first. Requests that match no rule get a 404 response. If a namespace has its own routes for a Service in another namespace (consumer routes), its clients use only those routes."
         }
         Kind::GrpcRoute => {
-            "How gRPC calls of a Service are matched, changed and split. Gateway API's GRPCRoute with Services as parents; parents and precedence as in HTTPRoute. What no rule matches ends with `UNIMPLEMENTED`. A port takes HTTPRoutes or GRPCRoutes of a namespace, not both."
+            "Matches, modifies and splits gRPC calls to a Service. This is Gateway API's GRPCRoute with Services as parents. Parents and precedence work as in HTTPRoute. Calls that match no rule fail with `UNIMPLEMENTED`. A namespace can attach HTTPRoutes or GRPCRoutes to a port, but not both."
         }
         Kind::TlsRoute => {
-            "How connections with the application's own TLS are split, by the name that they ask for (SNI). Gateway API's TLSRoute with Services as parents; parents as in HTTPRoute. The most exact name wins; what asks for no name of any route is refused. Where a port's `appProtocol` is not declared, it takes nothing but TLS then."
+            "Splits connections that use the application's own TLS by server name (SNI). This is Gateway API's TLSRoute with Services as parents. Parents work as in HTTPRoute. The most specific hostname wins, and connections that match no route are rejected. A port without `appProtocol` accepts only TLS once a TLSRoute is attached."
         }
         Kind::TcpRoute => {
-            "How the connections to a Service are split. Gateway API's TCPRoute with Services as parents; parents as in HTTPRoute. For each connection a backend is drawn by weight. A port takes one TCPRoute of a namespace, and then no others; where its `appProtocol` is not declared, nothing looks for HTTP there."
+            "Splits TCP connections to a Service. This is Gateway API's TCPRoute with Services as parents. Parents work as in HTTPRoute. Each connection goes to a backend chosen by weight. A namespace can attach one TCPRoute to a port, and then no other route. On a port without `appProtocol`, a TCPRoute turns off HTTP detection."
         }
         Kind::Workload => {
-            "A program on a host. Its labels join those of the sidecar that registers under the same name, and win over them. With addresses and without a sidecar it is an endpoint in plain text."
+            "An application on a host. Its labels are merged with those of the sidecar that registers under the same name, and take precedence. A Workload that has addresses but no sidecar is a plaintext endpoint."
         }
         Kind::AuthorizationPolicy => {
-            "Who may call what. A denial that matches refuses. Then, where any policy that allows holds for the port, one of its rules must match. Plain text has no identity and matches no rule that names one."
+            "Controls which clients may call which workloads. Deny policies are evaluated first, and any match denies the request. Then, if any Allow policy applies to the port, one of its rules must match. Plaintext clients have no identity and match no rule that names one."
         }
         Kind::TrafficPolicy => {
-            "How a Service is called: balancing, retries, timeouts, ejection, limits. What it leaves out is as `MeshSettings.spec.defaults` has it. A policy for one port wins over one for all ports."
+            "Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port takes precedence over a policy for all ports."
         }
-        Kind::MeshSettings => "What holds for the whole mesh. There is one, named `default`.",
+        Kind::MeshSettings => "Mesh-wide settings. A mesh has one MeshSettings, named `default`.",
     }
 }
+
+/// Structures that occur in several places, by name. The reference describes each of them once.
+pub(super) const SHARED: &[(&str, Shape)] = &[
+    ("ParentRef", Shape::Object(http_route::PARENT_REF)),
+    ("ServiceRef", Shape::Object(http_route::SERVICE_REF)),
+    ("BackendRef", Shape::Object(tcp_route::BACKEND_REF)),
+    ("ConnectionRule", Shape::Object(tcp_route::RULE)),
+    ("HeaderMatch", Shape::Object(http_route::HEADER_MATCH)),
+    ("HTTPRouteFilter", http_route::FILTER),
+    ("GRPCRouteFilter", grpc_route::FILTER),
+    ("HeaderModifier", Shape::Object(http_route::HEADER_MODIFIER)),
+    ("Header", Shape::Object(http_route::HEADER)),
+    ("RequestRedirect", Shape::Object(http_route::REDIRECT)),
+    ("URLRewrite", Shape::Object(http_route::URL_REWRITE)),
+    ("PathModifier", http_route::PATH_MODIFIER),
+    ("RequestMirror", Shape::Object(http_route::MIRROR)),
+    ("CORS", Shape::Object(http_route::CORS)),
+    ("TargetRef", Shape::Object(TARGET_REF)),
+    ("Balancer", Shape::Object(traffic_policy::BALANCER)),
+    ("Retries", Shape::Object(traffic_policy::RETRIES)),
+    ("Ejection", Shape::Object(traffic_policy::EJECTION)),
+    ("Limits", Shape::Object(traffic_policy::LIMITS)),
+];
 
 /// What every object has in `metadata`.
 pub const METADATA: &[Field] = &[
     required(
         "name",
         Shape::Text(Format::Label),
-        "Unique within kind and namespace.",
+        "The name, unique within the kind and namespace.",
     ),
     optional(
         "namespace",
         Shape::Text(Format::Label),
         "`default`",
-        "Where it lives.",
+        "The namespace of the resource.",
     ),
     optional(
         "labels",
         Shape::Map(Format::LabelKey, Format::LabelValue),
         "none",
-        "What selectors match.",
+        "Labels for selectors to match.",
     ),
     optional(
         "annotations",
         Shape::Map(Format::LabelKey, Format::Any),
         "none",
-        "Kept and shown, never interpreted.",
+        "Stored and displayed, but never interpreted.",
     ),
 ];
 
 /// A reference to a Service of the own namespace.
 const TARGET_REF: &[Field] = &[
-    optional("group", Shape::Choice(&[""]), "core", "The core group."),
+    optional(
+        "group",
+        Shape::Choice(&[""]),
+        "core",
+        "The API group. Only the core group is supported.",
+    ),
     optional(
         "kind",
         Shape::Choice(&["Service"]),
         "`Service`",
-        "The one kind that may be named.",
+        "The kind of the target. Only `Service` is supported.",
     ),
     required(
         "name",
         Shape::Text(Format::Label),
-        "A Service in the policy's namespace.",
+        "The name of a Service in the policy's namespace.",
     ),
     optional(
         "port",
         super::shape::PORT,
-        "all its ports",
-        "One port of it.",
+        "all ports",
+        "Restricts the policy to one port of the Service.",
     ),
 ];
 

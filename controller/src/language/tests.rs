@@ -148,28 +148,28 @@ fn grpc_routes_are_checked() {
         "  - matches: [{method: {}}, {method: {service: shop/Cart, method: a.b}}, {method: {type: RegularExpression, service: '('}}]\n    backendRefs: [{name: a, port: 80}]\n",
         &[
             "error mesh.yaml:7:",
-            "spec.rules[0].matches[0].method: this matches nothing",
-            "`shop/Cart` is not the name of a gRPC service",
-            "`a.b` is not the name of a gRPC method",
-            "`(` is not a regular expression",
+            "spec.rules[0].matches[0].method: the method match is empty",
+            "`shop/Cart` is not a valid gRPC service name",
+            "`a.b` is not a valid gRPC method name",
+            "`(` is not a valid regular expression",
         ],
     );
     check(
         web,
         "  - matches: [{path: {value: /a}}]\n    filters: [{type: URLRewrite}]\n    timeouts: {request: 1s}\n",
         &[
-            "there is no field `path`",
-            "`URLRewrite` is not known here",
-            "there is no field `timeouts`",
+            "unknown field `path`",
+            "unsupported value `URLRewrite`",
+            "unknown field `timeouts`",
         ],
     );
-    check(web, "  - {}\n", &["its calls end with UNAVAILABLE"]);
+    check(web, "  - {}\n", &["its calls fail with UNAVAILABLE"]);
     check(
         "{kind: Service, name: web, namespace: desk}, {kind: Service, name: web}, {kind: Service, name: web, port: 80}, {kind: Service, name: web, namespace: shop}",
         backend,
         &[
-            "spec.parentRefs[3]: this parent stands twice",
-            "names all ports of Service web",
+            "spec.parentRefs[3]: duplicate parent",
+            "already covers all ports of Service web",
         ],
     );
 }
@@ -184,15 +184,15 @@ fn tcp_routes_are_checked() {
     };
     let backend = "{backendRefs: [{name: a, port: 80}]}";
     check(backend, "object TCPRoute shop/r");
-    check("{}", "its connections are refused");
-    check("{matches: []}", "there is no field `matches`");
+    check("{}", "its connections are rejected");
+    check("{matches: []}", "unknown field `matches`");
     check(
         "{backendRefs: [{name: a, port: 80, weight: 0}]}",
-        "no backend would get anything",
+        "no backend would receive traffic",
     );
     check(
         &format!("{backend}, {backend}"),
-        "spec.rules[1]: every connection fits the first rule",
+        "spec.rules[1]: only one rule is allowed",
     );
 }
 
@@ -206,9 +206,9 @@ fn the_names_of_a_tls_route_are_checked() {
     };
     check("db.example, '*.example'", "object TLSRoute shop/r");
     check("", "spec.hostnames");
-    check("a.b, a.b", "spec.hostnames[1]: this name stands twice");
+    check("a.b, a.b", "spec.hostnames[1]: duplicate name");
     for wrong in ["192.0.2.1", "'*'", "'a.*.b'", "A.b", "'*.*.b'"] {
-        check(wrong, "is not a name that TLS asks for");
+        check(wrong, "is not a valid TLS server name");
     }
 }
 
@@ -251,26 +251,39 @@ fn the_quickstart_reads_without_a_warning_and_fits_together() {
         .unwrap();
 }
 
-/// The mesh's objects that a page shows whole.
-fn examples(page: &str) -> impl Iterator<Item = String> {
-    let blocks = page.split("\n\n");
-    let objects = blocks.filter(|block| block.starts_with("    apiVersion: "));
-    let ours = objects.filter(|block| !block.contains("cert-manager.io"));
-    ours.map(|block| block.trim_start().replace("\n    ", "\n"))
+/// Returns the mesh's objects in those `yaml` blocks of a page that hold complete manifests.
+fn examples(page: &str) -> Vec<&str> {
+    let is_ours = |document: &&str| {
+        Kind::ALL.into_iter().any(|kind| {
+            let (version, name) = (kind.api_version(), kind.name());
+            document.starts_with(&format!("apiVersion: {version}\nkind: {name}\n"))
+        })
+    };
+    // A `<!-- check: ... -->` line marks a block as something other than complete manifests.
+    page.match_indices("```yaml\n")
+        .filter(|(at, _)| !page[..*at].trim_end().ends_with("-->"))
+        .filter_map(|(at, fence)| page[at + fence.len()..].split("```").next())
+        .flat_map(|block| block.split("\n---\n"))
+        .filter(is_ours)
+        .collect()
 }
 
 #[test]
 fn what_the_pages_show_can_be_applied() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")];
     let mut tried = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            let entries = std::fs::read_dir(&path).unwrap();
+            paths.extend(entries.map(|entry| entry.unwrap().path()));
+            continue;
+        }
         if path.extension().is_none_or(|extension| extension != "md") {
             continue;
         }
         let page = std::fs::read_to_string(&path).unwrap();
         for example in examples(&page) {
-            let told = shown(&example);
+            let told = shown(example);
             assert!(
                 told.lines().all(|line| line.starts_with("object ")),
                 "{}: {told}\n{example}",
@@ -343,23 +356,46 @@ fn a_field_that_yaml_1_1_misreads_is_taken_as_it_was_written() {
     assert_eq!(text(&misread), text(&meant));
     let both = lines(&read(json!({"attempts": 1, "on": [409], "true": [503]})));
     assert!(
-        both.contains("spec.retries.on: `on` stands twice"),
+        both.contains("spec.retries.on: duplicate key `on`"),
         "{both}"
     );
 }
 
 #[test]
 fn the_configuration_reference_is_in_step() {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
-    let made = reference::markdown();
-    if std::env::var("MAILLE_REFERENCE").is_ok_and(|value| value == "write") {
-        std::fs::write(&path, &made).unwrap();
-    }
-    let kept = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        made == kept,
-        "docs/configuration.md is out of step; MAILLE_REFERENCE=write cargo test reference makes it anew"
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/resources.md"
     );
+    let generated = reference::markdown();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &generated).unwrap();
+    }
+    assert!(
+        generated == std::fs::read_to_string(path).unwrap_or_default(),
+        "docs/reference/resources.md is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
+    );
+}
+
+#[test]
+fn the_reference_describes_shared_structures_once() {
+    let page = reference::markdown();
+    for field in [
+        "allowOrigins",
+        "remove",
+        "numerator",
+        "weight",
+        "replaceFullPath",
+        "attempts",
+    ] {
+        let rows = page.lines().filter(|line| {
+            let name = line
+                .strip_prefix("| `")
+                .and_then(|rest| rest.split('`').next());
+            name.and_then(|name| name.rsplit('.').next()) == Some(field)
+        });
+        assert_eq!(rows.count(), 1, "{field}");
+    }
 }
 
 #[test]
@@ -369,13 +405,13 @@ fn the_definitions_of_our_own_kinds_are_in_step() {
     for kind in definition::OWN {
         let path = folder.join(format!("{}.yaml", kind.plural()));
         let made = definition::yaml(kind).unwrap();
-        if std::env::var("MAILLE_REFERENCE").is_ok_and(|value| value == "write") {
+        if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(&path, &made).unwrap();
         }
         let kept = std::fs::read_to_string(&path).unwrap_or_default();
         assert!(
             made == kept,
-            "{kind} is out of step; MAILLE_REFERENCE=write cargo test -p maille-controller definitions makes it anew"
+            "the CRD of {kind} is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
         );
     }
 }

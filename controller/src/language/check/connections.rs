@@ -20,7 +20,7 @@ pub(super) fn tls_route(spec: &TlsRouteSpec, namespace: &str, subject: &mut Subj
 
 fn check_rules(rules: &[TcpRule], subject: &mut Subject<'_>) {
     if rules.len() > 1 {
-        let message = "every connection fits the first rule, so this one would never be tried; write one rule with several backends";
+        let message = "only one rule is allowed, because the first rule matches every connection; use one rule with several backends";
         subject.error("spec.rules[1]", message);
     }
     for (index, rule) in rules.iter().enumerate() {
@@ -29,6 +29,6 @@ fn check_rules(rules: &[TcpRule], subject: &mut Subject<'_>) {
             ..Rule::default()
         };
         let at = format!("spec.rules[{index}]");
-        check_backends(&rule, &at, "its connections are refused", subject);
+        check_backends(&rule, &at, "its connections are rejected", subject);
     }
 }

@@ -17,21 +17,22 @@ pub(super) fn check(cors: &Cors, rule: &Rule, at: &str, subject: &mut Subject<'_
         ("exposeHeaders", &cors.expose_headers),
     ] {
         if list.len() > 1 && list.iter().any(|one| one == ALL) {
-            let message = "`*` stands for all; leave the others out, or it";
+            let message =
+                "`*` cannot be combined with other values; remove `*` or the other values";
             subject.error(format!("{at}.{field}"), message);
         }
     }
     if cors.allow_origins.is_empty() {
-        let message = "no site is named, so none may call; write `allowOrigins`";
+        let message = "no origins are allowed; set `allowOrigins`";
         subject.warning(at, message);
     }
     if cors.allow_credentials && cors.expose_headers == [ALL] {
-        let message = "with credentials browsers take `*` for a header's name; name the headers";
+        let message = "with `allowCredentials`, browsers treat `*` as a literal header name; list the headers";
         subject.warning(format!("{at}.exposeHeaders"), message);
     }
     let mut methods = rule.matches.iter().map(|one| one.method.as_deref());
     if !rule.matches.is_empty() && methods.all(|method| method.is_some_and(|one| one != ASKS)) {
-        let message = "browsers ask by OPTIONS, which no match of this rule takes, so they are not told; leave `method` out";
+        let message = "this rule does not match OPTIONS, so it cannot respond to CORS preflight requests; remove `method` from the match";
         subject.warning(at, message);
     }
 }

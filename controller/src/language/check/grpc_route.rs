@@ -39,7 +39,7 @@ fn check_rule(rule: &GrpcRule, at: &str, subject: &mut Subject<'_>) {
     }
     let forward = rule.forward();
     check_filters(&forward, at, subject);
-    check_backends(&forward, at, "its calls end with UNAVAILABLE", subject);
+    check_backends(&forward, at, "its calls fail with UNAVAILABLE", subject);
 }
 
 fn check_match(condition: &GrpcMatch, at: &str, subject: &mut Subject<'_>) {
@@ -52,7 +52,7 @@ fn check_match(condition: &GrpcMatch, at: &str, subject: &mut Subject<'_>) {
 
 fn check_method(method: &MethodMatch, at: &str, subject: &mut Subject<'_>) {
     if method.service.is_none() && method.method.is_none() {
-        let message = "this matches nothing in particular; set `service`, `method` or both, or leave `method` out of the match";
+        let message = "the method match is empty; set `service`, `method` or both, or remove `method` from the match";
         subject.error(at, message);
     }
     let parts = [
@@ -65,7 +65,7 @@ fn check_method(method: &MethodMatch, at: &str, subject: &mut Subject<'_>) {
             ValueMatchType::RegularExpression => check_regex(text),
             ValueMatchType::Exact if fits(text) => Ok(()),
             ValueMatchType::Exact => Err(format!(
-                "`{text}` is not the name of a gRPC {field}; write it as in the .proto file, a service with its package and without `/`"
+                "`{text}` is not a valid gRPC {field} name; use the name from the .proto file, including the package for a service, without `/`"
             )),
         };
         if let Err(message) = problem {

@@ -48,8 +48,9 @@ pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, subject: &mut Subject
 pub(super) fn check_counts(matches: &[usize], subject: &mut Subject<'_>) {
     let rules = matches.len();
     if rules > RULES {
-        let message =
-            format!("a route has at most {RULES} rules, not {rules}; write several routes");
+        let message = format!(
+            "a route can have at most {RULES} rules, found {rules}; split it into several routes"
+        );
         subject.error("spec.rules", message);
     }
     for (index, count) in matches
@@ -57,8 +58,9 @@ pub(super) fn check_counts(matches: &[usize], subject: &mut Subject<'_>) {
         .enumerate()
         .filter(|(_, count)| **count > MATCHES)
     {
-        let message =
-            format!("a rule has at most {MATCHES} matches, not {count}; write several rules");
+        let message = format!(
+            "a rule can have at most {MATCHES} matches, found {count}; split it into several rules"
+        );
         subject.error(format!("spec.rules[{index}].matches"), message);
     }
 }
@@ -74,7 +76,7 @@ pub(super) fn may_be_compiled(expressions: usize, subject: &mut Subject<'_>) -> 
     let are_few = expressions <= EXPRESSIONS;
     if !are_few {
         let message = format!(
-            "a route has at most {EXPRESSIONS} regular expressions, not {expressions}; write several routes"
+            "a route can have at most {EXPRESSIONS} regular expressions, found {expressions}; split it into several routes"
         );
         subject.error("spec.rules", message);
     }
@@ -86,14 +88,14 @@ fn check_rule(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
         check_match(condition, &format!("{at}.matches[{index}]"), subject);
     }
     check_filters(rule, at, subject);
-    check_backends(rule, at, "its requests are answered with 500", subject);
+    check_backends(rule, at, "its requests get a 500 response", subject);
     if let Some(timeouts) = rule.timeouts
         && let (Some(whole), Some(one)) = (timeouts.request, timeouts.backend_request)
         && !whole.is_zero()
         && one > whole
     {
         let message = format!(
-            "one attempt may take {one}, and the whole request only {whole}; make it shorter"
+            "the per-attempt timeout {one} exceeds the request timeout {whole}; shorten it"
         );
         subject.error(format!("{at}.timeouts.backendRequest"), message);
     }
@@ -140,10 +142,7 @@ pub(super) fn check_values(
     subject.no_twice(names, "name");
     for (index, value) in values.iter().enumerate() {
         if value.name.is_empty() {
-            subject.error(
-                format!("{at}[{index}].name"),
-                "the name is empty; write one",
-            );
+            subject.error(format!("{at}[{index}].name"), "the name is empty; set one");
         }
         if value.match_type == ValueMatchType::RegularExpression
             && let Err(message) = check_regex(&value.value)
@@ -156,12 +155,12 @@ pub(super) fn check_values(
 pub(super) fn check_regex(text: &str) -> Result<(), String> {
     // The parser takes a hundred bytes for each of the text's.
     if text.len() > REGEX_BYTES {
-        return Err("this expression is too large; split the rule".to_owned());
+        return Err("the regular expression is too large; split the rule".to_owned());
     }
     match RegexBuilder::new(text).size_limit(REGEX_BYTES).build() {
         Ok(_) => Ok(()),
         Err(regex::Error::CompiledTooBig(_)) => {
-            Err("this expression is too large; split the rule".to_owned())
+            Err("the regular expression is too large; split the rule".to_owned())
         }
         Err(error) => {
             // The parser's message draws several lines; its last one says what is wrong.
@@ -172,7 +171,9 @@ pub(super) fn check_regex(text: &str) -> Result<(), String> {
                 .unwrap_or_default()
                 .trim_start_matches("error: ")
                 .to_owned();
-            Err(format!("`{text}` is not a regular expression: {last}"))
+            Err(format!(
+                "`{text}` is not a valid regular expression: {last}"
+            ))
         }
     }
 }
@@ -189,15 +190,16 @@ pub(super) fn check_filters(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
     if has("RequestRedirect") && has("URLRewrite") {
         subject.error(
             format!("{at}.filters"),
-            "a redirect and a rewrite exclude each other; keep one",
+            "RequestRedirect and URLRewrite are mutually exclusive; remove one",
         );
     }
     if has("RequestRedirect") && !rule.backend_refs.is_empty() {
-        let message = "a redirect answers by itself; take `backendRefs` out, or the redirect";
+        let message =
+            "a rule with a redirect cannot have backends; remove `backendRefs` or the redirect";
         subject.error(format!("{at}.backendRefs"), message);
     }
     if has("RequestRedirect") && has("RequestMirror") {
-        let message = "a redirect answers by itself, so there is nothing to copy";
+        let message = "RequestMirror has no effect, because redirected requests are not forwarded";
         subject.warning(format!("{at}.filters"), message);
     }
     for (index, filter) in rule.filters.iter().enumerate() {
@@ -247,7 +249,7 @@ fn check_filter(filter: &Filter, rule: &Rule, at: &str, subject: &mut Subject<'_
 
 fn check_mirror(mirror: &RequestMirror, at: &str, subject: &mut Subject<'_>) {
     if mirror.percent.is_some() && mirror.fraction.is_some() {
-        let message = "`percent` and `fraction` say the same; keep one";
+        let message = "`percent` and `fraction` are mutually exclusive; remove one";
         subject.error(format!("{at}.fraction"), message);
     }
     if let Some(part) = mirror
@@ -255,7 +257,7 @@ fn check_mirror(mirror: &RequestMirror, at: &str, subject: &mut Subject<'_>) {
         .filter(|part| part.numerator > part.denominator)
     {
         let message = format!(
-            "{} of {} is more than all; write at most {}",
+            "the fraction {}/{} is greater than 1; use a numerator of at most {}",
             part.numerator, part.denominator, part.denominator
         );
         subject.error(format!("{at}.fraction.numerator"), message);
@@ -299,14 +301,14 @@ fn check_header_names(
             .enumerate()
             .filter(|(_, header)| header.value.is_empty())
         {
-            let message = "the value is empty; write one, or name the header in `remove`";
+            let message = "the value is empty; set one, or list the header in `remove`";
             subject.error(format!("{at}.{field}[{index}].value"), message);
         }
     }
     if all.is_empty() {
         subject.error(
             at,
-            "this filter changes nothing; set `set`, `add` or `remove`",
+            "this filter changes nothing; specify `set`, `add` or `remove`",
         );
     }
     subject.no_twice(all, "header");
@@ -315,11 +317,11 @@ fn check_header_names(
 /// Headers that a route may not change.
 fn kept_header(name: &str) -> Option<&'static str> {
     match name {
-        "host" => Some("is changed by a URLRewrite with `hostname`"),
+        "host" => Some("cannot be modified here; use a URLRewrite filter with `hostname`"),
         "connection" | "transfer-encoding" | "content-length" | "upgrade" | "te" | "trailer"
-        | "keep-alive" => Some("belongs to one connection and cannot be changed by a route"),
+        | "keep-alive" => Some("is a connection-level header and cannot be modified by a route"),
         "x-forwarded-client-cert" => {
-            Some("carries the caller's proved identity and cannot be changed by a route")
+            Some("carries the client's verified identity and cannot be modified by a route")
         }
         _ => None,
     }
@@ -332,7 +334,7 @@ fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, subject: &mut Subj
     {
         subject.error(
             format!("{at}.statusCode"),
-            format!("{code} does not redirect; write 301, 302, 303, 307 or 308"),
+            format!("{code} is not a supported redirect status; use 301, 302, 303, 307 or 308"),
         );
     }
     let unchanged = redirect.scheme.is_none()
@@ -343,7 +345,7 @@ fn check_redirect(redirect: &Redirect, rule: &Rule, at: &str, subject: &mut Subj
         // Behind a POST that is meant at times: a 303 has its client ask the same place by GET.
         subject.warning(
             at,
-            "this redirect leads back to itself; set `scheme`, `hostname`, `path` or `port`",
+            "this redirect points to the original URL; set `scheme`, `hostname`, `path` or `port`",
         );
     }
     check_prefix(redirect.path.as_ref(), rule, &format!("{at}.path"), subject);
@@ -359,7 +361,7 @@ fn check_prefix(path: Option<&PathModifier>, rule: &Rule, at: &str, subject: &mu
     if matches!(path, Some(PathModifier::ReplacePrefixMatch { .. }))
         && !rule.matches.iter().all(prefix)
     {
-        let message = "a prefix can be replaced only where every match of the rule is a PathPrefix; use ReplaceFullPath";
+        let message = "ReplacePrefixMatch requires every match of the rule to be a PathPrefix; use ReplaceFullPath";
         subject.error(at, message);
     }
 }
@@ -375,8 +377,7 @@ pub(super) fn check_backends(rule: &Rule, at: &str, without: &str, subject: &mut
     }
     if !rule.backend_refs.is_empty() && rule.backend_refs.iter().all(|backend| backend.weight == 0)
     {
-        let message =
-            "all weights are 0, so no backend would get anything; give one a weight of at least 1";
+        let message = "all weights are 0, so no backend would receive traffic; set at least one weight to 1 or more";
         subject.error(format!("{at}.backendRefs"), message);
     }
     for (index, backend) in rule.backend_refs.iter().enumerate() {
@@ -392,7 +393,7 @@ pub(super) fn check_backends(rule: &Rule, at: &str, without: &str, subject: &mut
                 subject.error(
                     here,
                     format!(
-                        "a {} belongs to the rule, not to a backend; move it",
+                        "a {} filter is not allowed on a backend; move it to the rule",
                         filter.type_name()
                     ),
                 );

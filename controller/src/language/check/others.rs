@@ -27,7 +27,7 @@ pub(super) fn service(spec: &ServiceSpec, subject: &mut Subject<'_>) {
         for (index, _) in ports().filter(|(_, port)| port.name.is_empty()) {
             subject.error(
                 format!("spec.ports[{index}]"),
-                "with several ports each needs a name; add `name`",
+                "each port needs a name when a Service has several ports; add `name`",
             );
         }
     }
@@ -63,7 +63,7 @@ pub(super) fn workload(spec: &WorkloadSpec, subject: &mut Subject<'_>) {
     for (index, upstream) in upstreams() {
         if !upstream.listen.ip().is_loopback() {
             let message = format!(
-                "{} can be reached from other hosts, which would call with this workload's identity; listen on 127.0.0.1 or [::1] unless that is meant",
+                "{} is reachable from other hosts, which could then send requests with this workload's identity; listen on 127.0.0.1 or [::1] unless this is intended",
                 upstream.listen
             );
             subject.warning(format!("spec.upstreams[{index}].listen"), message);
@@ -71,8 +71,9 @@ pub(super) fn workload(spec: &WorkloadSpec, subject: &mut Subject<'_>) {
     }
     for (index, address) in spec.addresses.iter().enumerate() {
         if address.is_unspecified() || address.is_multicast() {
-            let message =
-                format!("{address} is no address of a host; write the one that others reach it by");
+            let message = format!(
+                "{address} is not a unicast address; use the address at which other hosts reach this workload"
+            );
             subject.error(format!("spec.addresses[{index}]"), message);
         }
     }
@@ -82,7 +83,7 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
     if spec.selector.is_some() && spec.target_ref.is_some() {
         subject.error(
             "spec.targetRef",
-            "`selector` and `targetRef` exclude each other; keep one",
+            "`selector` and `targetRef` are mutually exclusive; remove one",
         );
     }
     if spec
@@ -90,17 +91,17 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
         .as_ref()
         .is_some_and(|selector| selector.match_labels.is_empty())
     {
-        let message = "an empty selector finds nothing; name a label, or take `selector` out to mean the whole namespace";
+        let message = "an empty selector matches nothing; add a label, or remove `selector` to select the whole namespace";
         subject.error("spec.selector.matchLabels", message);
     }
     match (spec.action, spec.rules.is_empty()) {
         (Action::Deny, true) => {
-            subject.error("spec", "a Deny without rules denies nothing; add a rule (`{}` matches anything), or delete the policy");
+            subject.error("spec", "a Deny policy without rules denies nothing; add a rule (`{}` matches everything), or delete the policy");
         }
         (Action::Allow, true) if !spec.audit => {
             subject.warning(
                 "spec",
-                "an Allow without rules allows nobody: everything that it selects is closed",
+                "an Allow policy without rules allows no traffic to the workloads that it selects",
             );
         }
         _ => {}
@@ -108,7 +109,7 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
     for (index, rule) in spec.rules.iter().enumerate() {
         for (at, source) in rule.from.iter().enumerate() {
             if source.identities.is_empty() && source.namespaces.is_empty() {
-                let message = "an empty source would match anybody; name identities or namespaces, or take `from` out";
+                let message = "an empty source would match every client; specify identities or namespaces, or remove `from`";
                 subject.error(format!("spec.rules[{index}].from[{at}]"), message);
             }
         }
@@ -117,7 +118,7 @@ pub(super) fn authorization_policy(spec: &AuthorizationPolicySpec, subject: &mut
                 && operation.methods.is_empty()
                 && operation.paths.is_empty()
             {
-                let message = "an empty operation would match anything; name ports, methods or paths, or take `to` out";
+                let message = "an empty operation would match everything; specify ports, methods or paths, or remove `to`";
                 subject.error(format!("spec.rules[{index}].to[{at}]"), message);
             }
         }
@@ -147,7 +148,7 @@ pub(super) fn mesh_settings(spec: &MeshSettingsSpec, subject: &mut Subject<'_>) 
     if let Some(lifetime) = spec.identity.leaf_lifetime
         && !(LEAF_LIFETIME.0..=LEAF_LIFETIME.1).contains(&lifetime)
     {
-        let message = format!("{lifetime} is out of range; write 10m to 48h");
+        let message = format!("{lifetime} is out of range; use 10m to 48h");
         subject.error("spec.identity.leafLifetime", message);
     }
     if let Some(ttl) = spec.dns.ttl
@@ -155,7 +156,7 @@ pub(super) fn mesh_settings(spec: &MeshSettingsSpec, subject: &mut Subject<'_>) 
     {
         subject.error(
             "spec.dns.ttl",
-            format!("{ttl} is out of range; write up to 1h"),
+            format!("{ttl} is out of range; use at most 1h"),
         );
     }
     let defaults = &spec.defaults;
@@ -176,7 +177,7 @@ fn vip_range(range: &VipRange, subject: &mut Subject<'_>) {
             !v4.addr().is_loopback() && !v4.addr().is_multicast() && !v4.addr().is_unspecified();
         if !usable || v4.prefix_len() > 24 || v4.prefix_len() < 4 {
             let message = format!(
-                "{v4} cannot hold virtual IPs; write a /4 to a /24 that nothing else uses, for example 240.0.0.0/4"
+                "{v4} cannot be used for virtual IPs; choose an unused range from /4 to /24, for example 240.0.0.0/4"
             );
             subject.error("spec.vipRange.v4", message);
         }
@@ -186,7 +187,7 @@ fn vip_range(range: &VipRange, subject: &mut Subject<'_>) {
             !v6.addr().is_loopback() && !v6.addr().is_multicast() && !v6.addr().is_unspecified();
         if !usable || v6.prefix_len() > 112 || v6.prefix_len() < 8 {
             let message = format!(
-                "{v6} cannot hold virtual IPs; write a /8 to a /112 that nothing else uses, for example a /64 within fd00::/8"
+                "{v6} cannot be used for virtual IPs; choose an unused range from /8 to /112, for example a /64 within fd00::/8"
             );
             subject.error("spec.vipRange.v6", message);
         }

@@ -26,7 +26,7 @@ pub(super) fn check(parents: &[ParentRef], namespace: &str, subject: &mut Subjec
     for (index, parent) in numbered().filter(|(_, parent)| parent.port.is_some()) {
         if let Some(other) = whole.get(&service(parent)) {
             let message = format!(
-                "spec.parentRefs[{other}] names all ports of Service {}; leave one of the two out",
+                "spec.parentRefs[{other}] already covers all ports of Service {}; remove one of the two",
                 parent.name
             );
             subject.error(format!("spec.parentRefs[{index}]"), message);

@@ -27,7 +27,7 @@ pub(super) fn balancer(balancer: Option<&Balancer>, at: &str, subject: &mut Subj
         .is_some_and(|balancer| balancer.hash_header.is_some() && !balancer.algorithm.hashes())
     {
         let message =
-            "only ringHash and maglev hash a header; change `type`, or take `hashHeader` out";
+            "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
         subject.error(format!("{at}.balancer.hashHeader"), message);
     }
 }
@@ -44,29 +44,28 @@ pub(super) fn retries(
         conditions.map(|(index, on)| (format!("{at}.retries.on[{index}]"), format!("{on:?}")));
     subject.no_twice(conditions, "condition");
     if retries.per_try_timeout.is_some_and(Duration::is_zero) {
-        let message = "0s would leave no time for an attempt; take `perTryTimeout` out for none";
+        let message = "the timeout must be greater than 0s; remove `perTryTimeout` to disable it";
         subject.error(format!("{at}.retries.perTryTimeout"), message);
     }
     if let (Some(one), Some(all)) = (retries.per_try_timeout, timeout)
         && !all.is_zero()
         && one > all
     {
-        let message = format!(
-            "one attempt may take {one}, and the whole request only {all}; make it shorter"
-        );
+        let message =
+            format!("the per-attempt timeout {one} exceeds the request timeout {all}; shorten it");
         subject.error(format!("{at}.retries.perTryTimeout"), message);
     }
     if let Some(backoff) = retries.backoff {
         if backoff.base.is_zero() {
             subject.error(
                 format!("{at}.retries.backoff.base"),
-                "0s is no pause; write at least 1ms",
+                "the backoff must be at least 1ms",
             );
         }
         if backoff.max.is_some_and(|max| max < backoff.base) {
             subject.error(
                 format!("{at}.retries.backoff.max"),
-                "the longest pause is shorter than the first; make it longer",
+                "the maximum backoff is shorter than `base`; increase it",
             );
         }
     }
@@ -74,8 +73,7 @@ pub(super) fn retries(
         .budget
         .is_some_and(|budget| budget.percent == 0 && budget.min_concurrency == Some(0));
     if no_budget && retries.attempts > 0 {
-        let message =
-            "a budget of 0 % and 0 at a time allows no retry; set `attempts: 0` if that is meant";
+        let message = "a budget with `percent: 0` and `minConcurrency: 0` allows no retries; set `attempts: 0` if this is intended";
         subject.error(format!("{at}.retries.budget"), message);
     }
 }
@@ -90,7 +88,7 @@ pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, subject: &mut Subj
         if value.is_some_and(Duration::is_zero) {
             subject.error(
                 format!("{at}.ejection.{name}"),
-                "0s is of no use here; write at least 1ms, or take it out",
+                "the duration must be at least 1ms; remove the field to use the default",
             );
         }
     }
@@ -99,13 +97,13 @@ pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, subject: &mut Subj
     {
         subject.error(
             format!("{at}.ejection.maxTime"),
-            format!("{max} is shorter than `baseTime` {base}; make it longer"),
+            format!("{max} is shorter than `baseTime` ({base}); increase it"),
         );
     }
     if ejection.max_percent == Some(0) && ejection.consecutive_errors > 0 {
         subject.warning(
             format!("{at}.ejection.maxPercent"),
-            "0 % means that nothing is ever ejected",
+            "with `maxPercent: 0`, no endpoint is ever ejected",
         );
     }
 }
@@ -114,7 +112,7 @@ pub(super) fn connect_timeout(timeout: Option<Duration>, at: &str, subject: &mut
     if timeout.is_some_and(Duration::is_zero) {
         subject.error(
             format!("{at}.connectTimeout"),
-            "0s would leave no time to connect; take it out for the default",
+            "the timeout must be greater than 0s; remove the field to use the default",
         );
     }
 }

@@ -15,12 +15,12 @@ pub(super) const SPEC: &[Field] = &[
     required(
         "parentRefs",
         Shape::List(&Shape::Object(PARENT_REF), 1),
-        "The Services whose calls it routes; a Service, or a port of it, once.",
+        "The Services whose calls are routed. List each Service or port only once.",
     ),
     required(
         "rules",
         Shape::List(&Shape::Object(RULE), 1),
-        "What is done with them.",
+        "The routing rules.",
     ),
 ];
 
@@ -29,25 +29,25 @@ const RULE: &[Field] = &[
         "name",
         Shape::Text(Format::Subdomain),
         "none",
-        "For people and metrics.",
+        "The name of the rule, also used in metrics.",
     ),
     optional(
         "matches",
         Shape::List(&Shape::Object(MATCH), 0),
-        "every call",
-        "Alternatives.",
+        "all calls",
+        "Match conditions. The rule applies if any entry matches.",
     ),
     optional(
         "filters",
         Shape::List(&FILTER, 0),
         "none",
-        "Changes; at most one of each type, but any number of `RequestMirror`.",
+        "Filters for matching requests. Each type may appear once, except `RequestMirror`, which may be repeated.",
     ),
     optional(
         "backendRefs",
         Shape::List(&Shape::Object(BACKEND_REF), 0),
-        "none: `UNAVAILABLE`",
-        "Where calls go, by weight.",
+        "none (calls fail with `UNAVAILABLE`)",
+        "The backends that receive the calls, split by weight.",
     ),
 ];
 
@@ -55,14 +55,14 @@ const MATCH: &[Field] = &[
     optional(
         "method",
         Shape::Object(METHOD_MATCH),
-        "every method",
-        "A condition on what is called; `service`, `method` or both.",
+        "any method",
+        "Matches the gRPC service, the method, or both.",
     ),
     optional(
         "headers",
         Shape::List(&Shape::Object(HEADER_MATCH), 0),
         "none",
-        "Conditions on headers; each must hold.",
+        "Header matches. All must match.",
     ),
 ];
 
@@ -71,23 +71,23 @@ const METHOD_MATCH: &[Field] = &[
         "type",
         MATCH_TYPE,
         "`Exact`",
-        "How both are compared; an expression (Rust `regex` syntax) matches the whole name.",
+        "The match type for both names. A regular expression (Rust `regex` syntax) must match the whole name.",
     ),
     optional(
         "service",
         Shape::Text(Format::Any),
-        "every service",
-        "The service with its package, as in `shop.Cart`.",
+        "any service",
+        "The gRPC service, including its package, such as `shop.Cart`.",
     ),
     optional(
         "method",
         Shape::Text(Format::Any),
-        "every method",
-        "The method, as in `Add`.",
+        "any method",
+        "The gRPC method, such as `Add`.",
     ),
 ];
 
-const FILTER: Shape = Shape::Tagged(
+pub(super) const FILTER: Shape = Shape::Tagged(
     &[
         required(
             "type",
@@ -96,19 +96,19 @@ const FILTER: Shape = Shape::Tagged(
                 "ResponseHeaderModifier",
                 "RequestMirror",
             ]),
-            "Which of the fields beside it is meant.",
+            "The type. Set the field of the same name, and no other.",
         ),
         optional(
             "requestHeaderModifier",
             Shape::Object(HEADER_MODIFIER),
             "none",
-            "Changes the call's headers.",
+            "Modifies request headers.",
         ),
         optional(
             "responseHeaderModifier",
             Shape::Object(HEADER_MODIFIER),
             "none",
-            "Changes the answer's headers.",
+            "Modifies response headers.",
         ),
         MIRROR_FIELD,
     ],

@@ -10,12 +10,12 @@ pub(super) const SPEC: &[Field] = &[
     required(
         "parentRefs",
         Shape::List(&Shape::Object(PARENT_REF), 1),
-        "The Services whose requests it routes; a Service, or a port of it, once.",
+        "The Services whose requests are routed. List each Service or port only once.",
     ),
     required(
         "rules",
         Shape::List(&Shape::Object(RULE), 1),
-        "What is done with them.",
+        "The routing rules.",
     ),
 ];
 
@@ -24,17 +24,30 @@ pub(super) const PARENT_REF: &[Field] = &[
         "group",
         Shape::Choice(&["", "core"]),
         "core",
-        "The core group.",
+        "The API group. Only the core group is supported.",
     ),
-    required("kind", Shape::Choice(&["Service"]), "`Service`."),
-    required("name", Shape::Text(Format::Label), "The Service."),
+    required(
+        "kind",
+        Shape::Choice(&["Service"]),
+        "The kind of the parent. Only `Service` is supported.",
+    ),
+    required(
+        "name",
+        Shape::Text(Format::Label),
+        "The name of the Service.",
+    ),
     optional(
         "namespace",
         Shape::Text(Format::Label),
-        "the route's",
-        "Where the Service lives. Of another namespace: only requests from clients in the route's own namespace are meant, and for them no route of the Service's namespace holds.",
+        "the route's namespace",
+        "The namespace of the Service. If it differs from the route's, this is a consumer route: it applies only to clients in the route's namespace, and for them replaces the routes in the Service's namespace.",
     ),
-    optional("port", PORT, "all its ports", "One port of it."),
+    optional(
+        "port",
+        PORT,
+        "all ports",
+        "Restricts the route to one port of the Service.",
+    ),
 ];
 
 const RULE: &[Field] = &[
@@ -42,31 +55,31 @@ const RULE: &[Field] = &[
         "name",
         Shape::Text(Format::Subdomain),
         "none",
-        "For people and metrics.",
+        "The name of the rule, also used in metrics.",
     ),
     optional(
         "matches",
         Shape::List(&Shape::Object(MATCH), 0),
-        "every request",
-        "Alternatives.",
+        "all requests",
+        "Match conditions. The rule applies if any entry matches.",
     ),
     optional(
         "filters",
         Shape::List(&FILTER, 0),
         "none",
-        "Changes; at most one of each type, but any number of `RequestMirror`.",
+        "Filters for matching requests. Each type may appear once, except `RequestMirror`, which may be repeated.",
     ),
     optional(
         "backendRefs",
         Shape::List(&Shape::Object(BACKEND_REF), 0),
-        "none: 500 without a redirect",
-        "Where requests go, by weight.",
+        "none (requests get a 500 response unless the rule redirects)",
+        "The backends that receive the requests, split by weight.",
     ),
     optional(
         "timeouts",
         Shape::Object(TIMEOUTS),
-        "as in TrafficPolicy",
-        "Limits in time; `0s` means none.",
+        "see TrafficPolicy",
+        "Timeouts. `0s` disables a timeout.",
     ),
 ];
 
@@ -74,26 +87,26 @@ const MATCH: &[Field] = &[
     optional(
         "path",
         Shape::Object(PATH_MATCH),
-        "every path",
-        "A condition on the path, without the query.",
+        "any path",
+        "Matches the path, excluding the query string.",
     ),
     optional(
         "headers",
         Shape::List(&Shape::Object(HEADER_MATCH), 0),
         "none",
-        "Conditions on headers; each must hold.",
+        "Header matches. All must match.",
     ),
     optional(
         "queryParams",
         Shape::List(&Shape::Object(QUERY_MATCH), 0),
         "none",
-        "Conditions on query parameters; each must hold.",
+        "Query parameter matches. All must match.",
     ),
     optional(
         "method",
         Shape::Text(Format::Method),
-        "every method",
-        "In upper case.",
+        "any method",
+        "The HTTP method, in upper case.",
     ),
 ];
 
@@ -102,13 +115,13 @@ const PATH_MATCH: &[Field] = &[
         "type",
         Shape::Choice(&["PathPrefix", "Exact", "RegularExpression"]),
         "`PathPrefix`",
-        "`PathPrefix` matches whole segments. A regular expression (Rust `regex` syntax) matches the whole path.",
+        "The match type. `PathPrefix` matches whole path segments. A regular expression (Rust `regex` syntax) must match the whole path.",
     ),
     optional(
         "value",
         Shape::Text(Format::PathValue),
         "`/`",
-        "What to compare with.",
+        "The value to match.",
     ),
 ];
 
@@ -119,17 +132,17 @@ pub(super) const HEADER_MATCH: &[Field] = &[
         "type",
         MATCH_TYPE,
         "`Exact`",
-        "How it is compared; an expression matches the whole value.",
+        "The match type. A regular expression must match the whole value.",
     ),
     required(
         "name",
         Shape::Text(Format::HeaderName),
-        "Compared without case.",
+        "The header name (case-insensitive).",
     ),
     required(
         "value",
         Shape::Text(Format::HeaderValue),
-        "What to compare with.",
+        "The value to match.",
     ),
 ];
 
@@ -138,13 +151,17 @@ const QUERY_MATCH: &[Field] = &[
         "type",
         MATCH_TYPE,
         "`Exact`",
-        "How it is compared; an expression matches the whole value.",
+        "The match type. A regular expression must match the whole value.",
     ),
-    required("name", Shape::Text(Format::Any), "Compared with case."),
-    required("value", Shape::Text(Format::Any), "What to compare with."),
+    required(
+        "name",
+        Shape::Text(Format::Any),
+        "The parameter name (case-sensitive).",
+    ),
+    required("value", Shape::Text(Format::Any), "The value to match."),
 ];
 
-const FILTER: Shape = Shape::Tagged(
+pub(super) const FILTER: Shape = Shape::Tagged(
     &[
         required(
             "type",
@@ -156,38 +173,38 @@ const FILTER: Shape = Shape::Tagged(
                 "RequestMirror",
                 "CORS",
             ]),
-            "Which of the fields beside it is meant.",
+            "The type. Set the field of the same name, and no other.",
         ),
         optional(
             "requestHeaderModifier",
             Shape::Object(HEADER_MODIFIER),
             "none",
-            "Changes the request's headers.",
+            "Modifies request headers.",
         ),
         optional(
             "responseHeaderModifier",
             Shape::Object(HEADER_MODIFIER),
             "none",
-            "Changes the answer's headers.",
+            "Modifies response headers.",
         ),
         optional(
             "requestRedirect",
             Shape::Object(REDIRECT),
             "none",
-            "Sends the client elsewhere.",
+            "Responds with a redirect.",
         ),
         optional(
             "urlRewrite",
             Shape::Object(URL_REWRITE),
             "none",
-            "Changes host or path before the request is sent on.",
+            "Rewrites the host or path before the request is forwarded.",
         ),
         MIRROR_FIELD,
         optional(
             "cors",
             Shape::Object(CORS),
             "none",
-            "Tells browsers which other sites' scripts may call; the sidecar answers what they ask beforehand.",
+            "Configures cross-origin resource sharing (CORS). The sidecar responds to preflight requests.",
         ),
     ],
     &[
@@ -200,42 +217,42 @@ const FILTER: Shape = Shape::Tagged(
     ],
 );
 
-const CORS: &[Field] = &[
+pub(super) const CORS: &[Field] = &[
     optional(
         "allowOrigins",
         Shape::List(&Shape::Text(Format::Origin), 0),
         "none",
-        "The sites, as in `https://shop.example`, `https://*.example:8443` or `*`.",
+        "The allowed origins, such as `https://shop.example`, `https://*.example:8443` or `*`.",
     ),
     optional(
         "allowCredentials",
         Shape::Flag,
         "`false`",
-        "Whether cookies and the like may come along.",
+        "Whether requests may include credentials, such as cookies.",
     ),
     optional(
         "allowMethods",
         Shape::List(&Shape::Text(Format::Method), 0),
         "GET, HEAD, POST",
-        "The methods, or `*`.",
+        "The allowed methods, or `*`.",
     ),
     optional(
         "allowHeaders",
         Shape::List(&Shape::Text(Format::HeaderName), 0),
-        "those that need no leave",
-        "The headers that requests may have, or `*`.",
+        "the CORS-safelisted headers",
+        "The allowed request headers, or `*`.",
     ),
     optional(
         "exposeHeaders",
         Shape::List(&Shape::Text(Format::HeaderName), 0),
-        "those that need no leave",
-        "The headers of answers that scripts may read, or `*`.",
+        "the CORS-safelisted headers",
+        "The response headers that scripts may read, or `*`.",
     ),
     optional(
         "maxAge",
         Shape::Integer(1, 2_147_483_647),
         "5",
-        "Seconds for which a browser need not ask again.",
+        "How long a browser may cache a preflight response, in seconds.",
     ),
 ];
 
@@ -243,26 +260,26 @@ pub(super) const MIRROR_FIELD: Field = optional(
     "requestMirror",
     Shape::Object(MIRROR),
     "none",
-    "Sends a copy elsewhere, and throws its answer away.",
+    "Mirrors requests to another backend and discards its responses.",
 );
 
-const MIRROR: &[Field] = &[
+pub(super) const MIRROR: &[Field] = &[
     required(
         "backendRef",
-        Shape::Object(&[GROUP, KIND, NAME, NAMESPACE, BACKEND_PORT]),
-        "Where copies go: to one endpoint each.",
+        Shape::Object(SERVICE_REF),
+        "The Service that receives mirrored requests. Each request goes to one endpoint.",
     ),
     optional(
         "percent",
         Shape::Integer(0, 100),
         "100",
-        "How many of a hundred requests are copied.",
+        "The percentage of requests to mirror.",
     ),
     optional(
         "fraction",
         Shape::Object(FRACTION),
-        "as `percent`",
-        "The same more exactly; one of the two.",
+        "see `percent`",
+        "The fraction of requests to mirror. Mutually exclusive with `percent`.",
     ),
 ];
 
@@ -270,13 +287,13 @@ const FRACTION: &[Field] = &[
     required(
         "numerator",
         Shape::Integer(0, 2_147_483_647),
-        "How many; at most the denominator.",
+        "The numerator. Must not exceed the denominator.",
     ),
     optional(
         "denominator",
         Shape::Integer(1, 2_147_483_647),
         "100",
-        "Of how many.",
+        "The denominator.",
     ),
 ];
 
@@ -285,61 +302,70 @@ pub(super) const HEADER_MODIFIER: &[Field] = &[
         "set",
         Shape::List(&Shape::Object(HEADER), 0),
         "none",
-        "Replaces.",
+        "Headers to set, replacing any existing values.",
     ),
     optional(
         "add",
         Shape::List(&Shape::Object(HEADER), 0),
         "none",
-        "Adds beside what is there.",
+        "Headers to add, keeping any existing values.",
     ),
     optional(
         "remove",
         Shape::List(&Shape::Text(Format::HeaderName), 0),
         "none",
-        "Removes by name.",
+        "Names of headers to remove.",
     ),
 ];
 
-const HEADER: &[Field] = &[
-    required("name", Shape::Text(Format::HeaderName), "The header."),
-    required("value", Shape::Text(Format::HeaderValue), "Its value."),
+pub(super) const HEADER: &[Field] = &[
+    required("name", Shape::Text(Format::HeaderName), "The header name."),
+    required(
+        "value",
+        Shape::Text(Format::HeaderValue),
+        "The header value.",
+    ),
 ];
 
-const REDIRECT: &[Field] = &[
+pub(super) const REDIRECT: &[Field] = &[
     optional(
         "scheme",
         Shape::Choice(&["http", "https"]),
-        "the request's",
-        "The scheme.",
+        "same as the request",
+        "The scheme of the redirect location.",
     ),
     optional(
         "hostname",
         Shape::Text(Format::Hostname),
-        "the request's",
-        "The host.",
+        "same as the request",
+        "The host of the redirect location.",
     ),
-    optional("path", PATH_MODIFIER, "the request's", "The path."),
+    optional(
+        "path",
+        PATH_MODIFIER,
+        "same as the request",
+        "The path of the redirect location.",
+    ),
     optional(
         "port",
         PORT,
-        "by the scheme where that is set, else the listener's",
-        "The port.",
+        "the default port of `scheme` if that is set, otherwise the listener's port",
+        "The port of the redirect location.",
     ),
     optional(
         "statusCode",
         Shape::Integer(301, 308),
         "302",
-        "301, 302, 303, 307 or 308.",
+        "The status code: 301, 302, 303, 307 or 308.",
     ),
 ];
 
-const URL_REWRITE: &[Field] = &[
+pub(super) const URL_REWRITE: &[Field] = &[
     optional(
         "hostname",
         Shape::Text(Format::Hostname),
         "unchanged",
-        "Replaces `Host`.",
+        "Replaces the `Host` header.",
     ),
     optional(
         "path",
@@ -349,12 +375,12 @@ const URL_REWRITE: &[Field] = &[
     ),
 ];
 
-const PATH_MODIFIER: Shape = Shape::Tagged(
+pub(super) const PATH_MODIFIER: Shape = Shape::Tagged(
     &[
         required(
             "type",
             Shape::Choice(&["ReplaceFullPath", "ReplacePrefixMatch"]),
-            "Which of the fields beside it is meant.",
+            "The type. Set the field of the same name, and no other.",
         ),
         optional(
             "replaceFullPath",
@@ -366,7 +392,7 @@ const PATH_MODIFIER: Shape = Shape::Tagged(
             "replacePrefixMatch",
             Shape::Text(Format::PathPrefix),
             "none",
-            "The new prefix; every match of the rule must be a `PathPrefix`.",
+            "The new prefix. Every match of the rule must be a `PathPrefix`.",
         ),
     ],
     &[
@@ -379,28 +405,34 @@ pub(super) const GROUP: Field = optional(
     "group",
     Shape::Choice(&["", "core"]),
     "core",
-    "The core group.",
+    "The API group. Only the core group is supported.",
 );
 pub(super) const KIND: Field = optional(
     "kind",
     Shape::Choice(&["Service"]),
     "`Service`",
-    "The one kind that may be named.",
+    "The kind of the backend. Only `Service` is supported.",
 );
-pub(super) const NAME: Field = required("name", Shape::Text(Format::Label), "The Service.");
+pub(super) const NAME: Field = required(
+    "name",
+    Shape::Text(Format::Label),
+    "The name of the Service.",
+);
 pub(super) const NAMESPACE: Field = optional(
     "namespace",
     Shape::Text(Format::Label),
-    "the route's",
-    "Where that Service lives.",
+    "the route's namespace",
+    "The namespace of the Service.",
 );
-pub(super) const BACKEND_PORT: Field = required("port", PORT, "A port of that Service.");
+pub(super) const BACKEND_PORT: Field = required("port", PORT, "A port of the Service.");
+
+pub(super) const SERVICE_REF: &[Field] = &[GROUP, KIND, NAME, NAMESPACE, BACKEND_PORT];
 
 pub(super) const WEIGHT: Field = optional(
     "weight",
     Shape::Integer(0, 1_000_000),
     "1",
-    "Its share is its weight over the sum of all.",
+    "The backend's share of the traffic is its weight divided by the sum of all weights.",
 );
 
 const BACKEND_REF: &[Field] = &backend_ref(&FILTER);
@@ -418,7 +450,7 @@ pub(super) const fn backend_ref(filter: &'static Shape) -> [Field; 7] {
             "filters",
             Shape::List(filter, 0),
             "none",
-            "Header changes for this backend only.",
+            "Filters for this backend only. Only header modifiers are allowed.",
         ),
     ]
 }
@@ -427,13 +459,13 @@ const TIMEOUTS: &[Field] = &[
     optional(
         "request",
         Shape::Duration,
-        "as in TrafficPolicy",
-        "For the whole, retries included.",
+        "see TrafficPolicy",
+        "The timeout for the whole request, including retries.",
     ),
     optional(
         "backendRequest",
         Shape::Duration,
         "none",
-        "For one attempt; not longer than `request`.",
+        "The timeout for one attempt. Must not exceed `request`.",
     ),
 ];

@@ -20,68 +20,86 @@ pub(super) const SPEC: &[Field] = &[
         "mtls",
         Shape::Object(MTLS),
         "permissive",
-        "Whether plain text is accepted.",
+        "The mutual TLS (mTLS) mode, which controls whether plaintext is accepted.",
     ),
     optional(
         "defaultAuthorization",
         Shape::Choice(&["Allow", "Audit", "Deny"]),
         "`Allow`",
-        "What becomes of calls to ports for which no AuthorizationPolicy says `Allow`; `Audit` lets them through and counts what `Deny` would refuse.",
+        "The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the traffic and counts what `Deny` would reject.",
     ),
     optional(
         "vipRange",
         Shape::Object(VIP_RANGE),
-        "as below",
-        "Where virtual IPs come from.",
+        "the defaults of its fields",
+        "The ranges from which virtual IPs are allocated.",
     ),
     optional(
         "defaults",
         Shape::Object(DEFAULTS),
-        "as in TrafficPolicy",
-        "What holds where no TrafficPolicy says otherwise.",
+        "see TrafficPolicy",
+        "Default traffic settings, used unless a TrafficPolicy overrides them.",
     ),
     optional(
         "identity",
         Shape::Object(IDENTITY),
-        "as below",
-        "Certificates.",
+        "the defaults of its fields",
+        "Workload certificate settings.",
     ),
-    optional("dns", Shape::Object(DNS), "as below", "Names."),
+    optional(
+        "dns",
+        Shape::Object(DNS),
+        "the defaults of its fields",
+        "DNS settings.",
+    ),
     optional(
         "accessLog",
         Shape::Object(ACCESS_LOG),
         "none",
-        "What sidecars write to standard output of each request and each opaque connection that comes in.",
+        "Access logging. Sidecars log each inbound request and opaque connection to standard output.",
     ),
 ];
 
 const MODE: Shape = Shape::Choice(&["Permissive", "Strict"]);
 
 const MTLS: &[Field] = &[
-    optional("mode", MODE, "`Permissive`", "`Strict` refuses plain text."),
+    optional(
+        "mode",
+        MODE,
+        "`Permissive`",
+        "The mesh-wide mode. `Strict` rejects plaintext.",
+    ),
     optional(
         "overrides",
         Shape::List(&Shape::Object(OVERRIDE), 0),
         "none",
-        "Parts of the mesh with a mode of their own; the most exact wins: ports over labels over namespace.",
+        "Modes for parts of the mesh. The most specific override wins: ports, then labels, then namespace.",
     ),
 ];
 
 const OVERRIDE: &[Field] = &[
-    required("namespace", Shape::Text(Format::Label), "The namespace."),
+    required(
+        "namespace",
+        Shape::Text(Format::Label),
+        "The namespace to which the override applies.",
+    ),
     optional(
         "matchLabels",
         Shape::Map(Format::LabelKey, Format::LabelValue),
-        "all its workloads",
-        "Workloads in it by labels.",
+        "all workloads in the namespace",
+        "Restricts the override to workloads with these labels.",
     ),
     optional(
         "ports",
         Shape::List(&PORT, 0),
-        "all their ports",
-        "Ports of them.",
+        "all ports",
+        "Restricts the override to these workload ports.",
     ),
-    required("mode", MODE, "What holds there."),
+    required(
+        "mode",
+        MODE,
+        "The mode for the selected workloads and ports.",
+    ),
 ];
 
 const VIP_RANGE: &[Field] = &[
@@ -89,13 +107,13 @@ const VIP_RANGE: &[Field] = &[
         "v4",
         Shape::Text(Format::Cidr4),
         "`240.0.0.0/4`",
-        "At least 256 addresses (a /24).",
+        "The IPv4 range, with at least 256 addresses (a /24).",
     ),
     optional(
         "v6",
         Shape::Text(Format::Cidr6),
         "`fd4d:6169:6c6c:65::/64`",
-        "At least 65,536 addresses (a /112).",
+        "The IPv6 range, with at least 65,536 addresses (a /112).",
     ),
 ];
 
@@ -112,35 +130,44 @@ const IDENTITY: &[Field] = &[optional(
     "leafLifetime",
     Shape::Duration,
     "24h",
-    "How long a workload's certificate lives; 10m to 48h.",
+    "The lifetime of workload certificates, from 10m to 48h.",
 )];
 
 const DNS: &[Field] = &[optional(
     "ttl",
     Shape::Duration,
     "5s",
-    "How long a resolver may keep an answer; up to 1h.",
+    "The time to live of DNS responses, up to 1h.",
 )];
 
 const LINES: Shape = Shape::Choice(&AccessLog::NAMES);
 
 const ACCESS_LOG: &[Field] = &[
-    optional("format", LINES, "`none`", "How a line looks."),
+    optional(
+        "format",
+        LINES,
+        "`none`",
+        "The access log format. `none` disables the log.",
+    ),
     optional(
         "overrides",
         Shape::List(&Shape::Object(ACCESS_LOG_OVERRIDE), 0),
         "none",
-        "Parts of the mesh with a log of their own; labels win over namespace, and what a Workload or a pod says of itself over both.",
+        "Formats for parts of the mesh. An override with labels takes precedence over one for a whole namespace. A setting on a Workload or pod takes precedence over both.",
     ),
 ];
 
 const ACCESS_LOG_OVERRIDE: &[Field] = &[
-    required("namespace", Shape::Text(Format::Label), "The namespace."),
+    required(
+        "namespace",
+        Shape::Text(Format::Label),
+        "The namespace to which the override applies.",
+    ),
     optional(
         "matchLabels",
         Shape::Map(Format::LabelKey, Format::LabelValue),
-        "all its workloads",
-        "Workloads in it by labels.",
+        "all workloads in the namespace",
+        "Restricts the override to workloads with these labels.",
     ),
-    required("format", LINES, "What holds there."),
+    required("format", LINES, "The format for the selected workloads."),
 ];

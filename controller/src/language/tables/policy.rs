@@ -10,53 +10,53 @@ pub(super) const SPEC: &[Field] = &[
     optional(
         "selector",
         Shape::Object(LABEL_SELECTOR),
-        "every workload of the namespace",
-        "Workloads by labels; not together with `targetRef`.",
+        "all workloads in the namespace",
+        "Selects workloads by label. Mutually exclusive with `targetRef`.",
     ),
     optional(
         "targetRef",
         Shape::Object(TARGET_REF),
-        "every workload of the namespace",
-        "The workloads behind a Service, on the ports that it targets.",
+        "all workloads in the namespace",
+        "Selects the workloads behind a Service, on the Service's target ports.",
     ),
     optional(
         "action",
         Shape::Choice(&["Allow", "Deny"]),
         "`Allow`",
-        "What a match does.",
+        "The action to take when a rule matches.",
     ),
     optional(
         "audit",
         Shape::Flag,
         "`false`",
-        "A rehearsal: whom the policy would refuse is let through, counted, and named in the access log.",
+        "Audit mode. Traffic that the policy would deny is allowed, counted and recorded in the access log.",
     ),
     optional(
         "rules",
         Shape::List(&Shape::Object(RULE), 0),
-        "no match: `Allow` allows nothing, `Deny` denies nothing",
-        "Alternatives. A rule `{}` matches anything.",
+        "none (`Allow` allows nothing, `Deny` denies nothing)",
+        "The policy matches if any rule matches. An empty rule (`{}`) matches everything.",
     ),
 ];
 
 const LABEL_SELECTOR: &[Field] = &[required(
     "matchLabels",
     Shape::Map(Format::LabelKey, Format::LabelValue),
-    "Labels that must all be there.",
+    "Labels that a workload must all have.",
 )];
 
 const RULE: &[Field] = &[
     optional(
         "from",
         Shape::List(&Shape::Object(SOURCE), 0),
-        "anybody, plain text too",
-        "Callers; alternatives.",
+        "any client, including plaintext clients",
+        "The clients to match. Any one entry must match.",
     ),
     optional(
         "to",
         Shape::List(&Shape::Object(OPERATION), 0),
-        "anything",
-        "What is called; alternatives.",
+        "any operation",
+        "The operations to match. Any one entry must match.",
     ),
 ];
 
@@ -65,13 +65,13 @@ const SOURCE: &[Field] = &[
         "identities",
         Shape::List(&Shape::Text(Format::IdentityPattern), 0),
         "any",
-        "SPIFFE ids, exact or with one `*` at the end.",
+        "Client SPIFFE IDs, exact or with one trailing `*`.",
     ),
     optional(
         "namespaces",
         Shape::List(&Shape::Text(Format::Label), 0),
         "any",
-        "Namespaces of the caller's identity.",
+        "Namespaces of the client's identity.",
     ),
 ];
 
@@ -80,18 +80,18 @@ const OPERATION: &[Field] = &[
         "ports",
         Shape::List(&PORT, 0),
         "all",
-        "The workload's ports, not the Service's.",
+        "Ports of the workload, not of the Service.",
     ),
     optional(
         "methods",
         Shape::List(&Shape::Text(Format::Method), 0),
         "all",
-        "HTTP methods. On an opaque connection a rule with methods or paths matches only if it denies.",
+        "HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny` policy.",
     ),
     optional(
         "paths",
         Shape::List(&Shape::Text(Format::PathPattern), 0),
         "all",
-        "Paths, exact or with one `*` at the end.",
+        "Request paths, exact or with one trailing `*`.",
     ),
 ];

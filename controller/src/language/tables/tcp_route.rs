@@ -13,12 +13,12 @@ pub(super) const SPEC: &[Field] = &[
     required(
         "parentRefs",
         Shape::List(&Shape::Object(PARENT_REF), 1),
-        "The Services whose connections it routes; a Service, or a port of it, once.",
+        "The Services whose connections are routed. List each Service or port only once.",
     ),
     required(
         "rules",
         Shape::List(&Shape::Object(RULE), 1),
-        "What is done with them: one rule.",
+        "The routing rules. Exactly one is allowed.",
     ),
 ];
 
@@ -27,14 +27,14 @@ pub(super) const RULE: &[Field] = &[
         "name",
         Shape::Text(Format::Subdomain),
         "none",
-        "For people.",
+        "The name of the rule.",
     ),
     optional(
         "backendRefs",
         Shape::List(&Shape::Object(BACKEND_REF), 0),
-        "none: connections are refused",
-        "Where connections go, by weight.",
+        "none (connections are rejected)",
+        "The backends that receive the connections, split by weight.",
     ),
 ];
 
-const BACKEND_REF: &[Field] = &[GROUP, KIND, NAME, NAMESPACE, BACKEND_PORT, WEIGHT];
+pub(super) const BACKEND_REF: &[Field] = &[GROUP, KIND, NAME, NAMESPACE, BACKEND_PORT, WEIGHT];

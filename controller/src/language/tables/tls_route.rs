@@ -10,16 +10,16 @@ pub(super) const SPEC: &[Field] = &[
     required(
         "parentRefs",
         Shape::List(&Shape::Object(PARENT_REF), 1),
-        "The Services whose connections it routes; a Service, or a port of it, once.",
+        "The Services whose connections are routed. List each Service or port only once.",
     ),
     required(
         "hostnames",
         Shape::List(&Shape::Text(Format::ServerName), 1),
-        "The names that it is about, as in `db.example` or `*.example`, which is every name that ends so.",
+        "The server names (SNI) to match, such as `db.example`. `*.example` matches every name with that suffix.",
     ),
     required(
         "rules",
         Shape::List(&Shape::Object(RULE), 1),
-        "What is done with them: one rule.",
+        "The routing rules. Exactly one is allowed.",
     ),
 ];

@@ -10,7 +10,7 @@ pub(super) const SPEC: &[Field] = &[
     required(
         "targetRef",
         Shape::Object(TARGET_REF),
-        "The Service that it is for.",
+        "The Service to which the policy applies.",
     ),
     BALANCER_FIELD,
     RETRIES_FIELD,
@@ -24,40 +24,40 @@ pub(super) const BALANCER_FIELD: Field = optional(
     "balancer",
     Shape::Object(BALANCER),
     "`peakEwma`",
-    "How an endpoint is chosen.",
+    "The load balancing algorithm.",
 );
 pub(super) const RETRIES_FIELD: Field = optional(
     "retries",
     Shape::Object(RETRIES),
     "off",
-    "When a failed attempt is made again. Without it, a native sidecar makes GET, HEAD, OPTIONS and TRACE once more where the exchange broke off before an answer.",
+    "The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE requests once if the connection or stream fails before a response arrives.",
 );
 pub(super) const TIMEOUT_FIELD: Field = optional(
     "timeout",
     Shape::Duration,
     "none",
-    "For a whole request, retries included; a route's own wins. `0s` means none.",
+    "The timeout for the whole request, including retries. A route's timeout takes precedence. `0s` disables the timeout.",
 );
 pub(super) const CONNECT_TIMEOUT_FIELD: Field = optional(
     "connectTimeout",
     Shape::Duration,
     "1s",
-    "For a TCP connect and the handshake.",
+    "The timeout for the TCP connection and the handshake.",
 );
 pub(super) const EJECTION_FIELD: Field = optional(
     "ejection",
     Shape::Object(EJECTION),
     "off",
-    "When an endpoint that fails is left out for a while.",
+    "Outlier detection: temporarily ejects failing endpoints from load balancing.",
 );
 pub(super) const LIMITS_FIELD: Field = optional(
     "limits",
     Shape::Object(LIMITS),
     "none",
-    "What one proxy may have open to the Service.",
+    "Circuit breaker limits on each proxy's connections and requests to the Service.",
 );
 
-const BALANCER: &[Field] = &[
+pub(super) const BALANCER: &[Field] = &[
     optional(
         "type",
         Shape::Choice(&[
@@ -68,13 +68,13 @@ const BALANCER: &[Field] = &[
             "maglev",
         ]),
         "`peakEwma`",
-        "`peakEwma` and `leastRequest` take the better of two random endpoints; `ringHash` and `maglev` keep a client at one endpoint.",
+        "The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint.",
     ),
     optional(
         "hashHeader",
         Shape::Text(Format::HeaderName),
         "the client's address",
-        "For `ringHash` and `maglev`: the request header that is hashed.",
+        "The request header to hash, for `ringHash` and `maglev`.",
     ),
 ];
 
@@ -91,40 +91,45 @@ const RETRY_WORDS: &[&str] = &[
     "internal",
 ];
 
-const RETRIES: &[Field] = &[
+pub(super) const RETRIES: &[Field] = &[
     required(
         "attempts",
         Shape::Integer(0, 10),
-        "Retries after the first attempt; 0 turns them off.",
+        "The maximum number of retries after the first attempt. 0 disables retries.",
     ),
     optional(
         "on",
         Shape::List(&Shape::RetryOn(RETRY_WORDS), 0),
         "connect-failure, refused-stream, gateway-error",
-        "What counts as a failure that may be tried again; a number is a status code.",
+        "The conditions that trigger a retry. A number is an HTTP status code.",
     ),
-    optional("perTryTimeout", Shape::Duration, "none", "For one attempt."),
+    optional(
+        "perTryTimeout",
+        Shape::Duration,
+        "none",
+        "The timeout for one attempt.",
+    ),
     optional(
         "backoff",
         Shape::Object(BACKOFF),
         "25ms, at most 250ms",
-        "The pause before a retry, doubled each time, with full jitter.",
+        "Exponential backoff between retries: the delay doubles each time, with full jitter.",
     ),
     optional(
         "budget",
         Shape::Object(BUDGET),
-        "20 %, at least 3 at a time",
-        "What retries may cost.",
+        "20%, and at least 3 concurrent retries",
+        "The retry budget, which limits concurrent retries.",
     ),
 ];
 
 const BACKOFF: &[Field] = &[
-    required("base", Shape::Duration, "Before the first retry."),
+    required("base", Shape::Duration, "The delay before the first retry."),
     optional(
         "max",
         Shape::Duration,
         "ten times `base`",
-        "The longest pause.",
+        "The maximum delay.",
     ),
 ];
 
@@ -132,65 +137,65 @@ const BUDGET: &[Field] = &[
     required(
         "percent",
         Shape::Integer(0, 100),
-        "Retries in flight, as a share of the requests in flight.",
+        "The maximum number of retries in flight, as a percentage of the requests in flight.",
     ),
     optional(
         "minConcurrency",
         Shape::Integer(0, 10_000),
         "3",
-        "Retries that may run whatever the share.",
+        "The number of concurrent retries allowed regardless of `percent`.",
     ),
 ];
 
-const EJECTION: &[Field] = &[
+pub(super) const EJECTION: &[Field] = &[
     required(
         "consecutiveErrors",
         Shape::Integer(0, 1_000),
-        "Failures in a row (5xx or connection errors); 0 turns ejection off.",
+        "The number of consecutive failures (5xx responses or connection errors) that ejects an endpoint. 0 disables ejection.",
     ),
     optional(
         "interval",
         Shape::Duration,
         "10s",
-        "Between two looks at who may come back.",
+        "How often ejected endpoints are checked for return to load balancing.",
     ),
     optional(
         "baseTime",
         Shape::Duration,
-        "30s, or `maxTime` where that is shorter",
-        "The first time out; it grows with each ejection.",
+        "30s, or `maxTime` if that is shorter",
+        "The duration of the first ejection. It grows with each further ejection.",
     ),
     optional(
         "maxTime",
         Shape::Duration,
-        "5m, or `baseTime` where that is longer",
-        "The longest time out.",
+        "5m, or `baseTime` if that is longer",
+        "The maximum duration of an ejection.",
     ),
     optional(
         "maxPercent",
         Shape::Integer(0, 100),
         "50",
-        "At most this share of the endpoints is out.",
+        "The maximum percentage of endpoints that can be ejected at once.",
     ),
 ];
 
-const LIMITS: &[Field] = &[
+pub(super) const LIMITS: &[Field] = &[
     optional(
         "maxConnections",
         Shape::Integer(1, 1_000_000),
         "none",
-        "Connections.",
+        "The maximum number of connections.",
     ),
     optional(
         "maxPendingRequests",
         Shape::Integer(1, 1_000_000),
         "none",
-        "Requests that wait for a connection.",
+        "The maximum number of requests waiting for a connection.",
     ),
     optional(
         "maxRequests",
         Shape::Integer(1, 1_000_000),
         "none",
-        "Requests in flight.",
+        "The maximum number of requests in flight.",
     ),
 ];

@@ -13,14 +13,14 @@ pub(super) const SPEC: &[Field] = &[
     optional(
         "addresses",
         Shape::List(&Shape::Text(Format::Address), 0),
-        "only through its sidecar",
-        "Where it is reached in plain text while no sidecar has registered it.",
+        "none (reachable only through its sidecar)",
+        "Addresses at which the workload is reached in plaintext while no sidecar has registered it.",
     ),
     optional(
         "ports",
         Shape::List(&Shape::Object(WORKLOAD_PORT), 0),
         "any",
-        "What it listens on.",
+        "The ports that the workload listens on.",
     ),
     optional(
         "serviceAccount",
@@ -32,19 +32,19 @@ pub(super) const SPEC: &[Field] = &[
         "locality",
         Shape::Text(Format::Locality),
         "none",
-        "Where it is; near endpoints are preferred.",
+        "The locality of the workload. Clients prefer nearby endpoints.",
     ),
     optional(
         "upstreams",
         Shape::List(&Shape::Object(UPSTREAM), 0),
         "none",
-        "Explicit listeners of its sidecar, for hosts without redirection.",
+        "Explicit outbound listeners of the sidecar, for hosts without traffic redirection.",
     ),
     optional(
         "accessLog",
         Shape::Choice(&AccessLog::NAMES),
-        "as in MeshSettings",
-        "What its sidecar writes to standard output of each request and each opaque connection that comes in.",
+        "see MeshSettings",
+        "The access log format. The sidecar logs each inbound request and opaque connection to standard output.",
     ),
     #[cfg(feature = "next-level")]
     optional("note", Shape::Text(Format::Any), "none", "For people."),
@@ -55,14 +55,14 @@ const WORKLOAD_PORT: &[Field] = &[
         "name",
         Shape::Text(Format::PortName),
         "none",
-        "What a Service's `targetPort` may name.",
+        "The port name, which a Service's `targetPort` can refer to.",
     ),
-    required("port", PORT, "Its number."),
+    required("port", PORT, "The port number."),
     optional(
         "appProtocol",
         Shape::Choice(&AppProtocol::NAMES),
-        "found by detection",
-        "What is spoken.",
+        "detected automatically",
+        "The application protocol.",
     ),
 ];
 
@@ -70,22 +70,26 @@ const UPSTREAM: &[Field] = &[
     required(
         "listen",
         Shape::Text(Format::SocketAddress),
-        "A loopback address of the host with a port.",
+        "The loopback address and port to listen on.",
     ),
     required(
         "service",
         Shape::Object(UPSTREAM_SERVICE),
-        "Where it leads.",
+        "The Service to which connections are forwarded.",
     ),
 ];
 
 const UPSTREAM_SERVICE: &[Field] = &[
-    required("name", Shape::Text(Format::Label), "The Service."),
+    required(
+        "name",
+        Shape::Text(Format::Label),
+        "The name of the Service.",
+    ),
     optional(
         "namespace",
         Shape::Text(Format::Label),
-        "the workload's",
-        "Where that Service lives.",
+        "the workload's namespace",
+        "The namespace of the Service.",
     ),
-    required("port", PORT, "A port of that Service."),
+    required("port", PORT, "A port of the Service."),
 ];
