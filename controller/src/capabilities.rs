@@ -1,5 +1,5 @@
 //! What each kind of client keeps of what is written: one table. Translators ask it what they leave out and what they refuse, and a test translates an
-//! example of each row for every kind of client (`xds/translate/tests/promises`). Warnings, conditions and `docs/capabilities.md` are made from it.
+//! example of each row for every kind of client (`xds/translate/tests/promises`). Warnings, conditions and `docs/reference/client-support.md` are made from it.
 //!
 //! A restriction that a client cannot keep is refused there, and not passed over. The rest is *tuning*: kept as far as the client can, and said where it
 //! was written. One restriction is left out all the same: gRPC programs go on to take a revoked certificate. To refuse everybody of its identity would stop
@@ -47,10 +47,10 @@ impl Kept {
 impl fmt::Display for Kept {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Wholly => to.write_str("yes"),
+            Self::Wholly => to.write_str("supported"),
             Self::Otherwise(how) => to.write_str(how),
-            Self::LeftOut(instead) => write!(to, "left out: {instead}"),
-            Self::Refused(how) => write!(to, "refused: {how}"),
+            Self::LeftOut(instead) => write!(to, "ignored: {instead}"),
+            Self::Refused(how) => write!(to, "rejected: {how}"),
         }
     }
 }

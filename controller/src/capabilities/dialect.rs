@@ -51,8 +51,8 @@ impl Dialect {
     pub(super) const fn clients(self) -> &'static str {
         match self {
             Self::Native => "sidecars",
-            Self::Envoy => "Envoys",
-            Self::Grpc => "gRPC programs",
+            Self::Envoy => "Envoy proxies",
+            Self::Grpc => "proxyless gRPC applications",
         }
     }
 }

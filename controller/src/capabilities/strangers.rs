@@ -19,7 +19,7 @@ pub(super) fn named(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
                 }
                 let path = format!("spec.rules[{rule}].from[{source}].identities[{at}]");
                 let text = format!(
-                    "`{identity}` matches nobody: the trust domain of this mesh is `{domain}`, so write {ours}ns/<namespace>/sa/<service account>"
+                    "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {ours}ns/<namespace>/sa/<service account>"
                 );
                 found.push((path, text));
             }

@@ -16,36 +16,37 @@ const _: () = {
 };
 
 const TOO_OFTEN: Kept = Otherwise(
-    "the routes of the port are refused as a whole, and the client keeps what it had (`maille proxies` shows it): repeat less, or split the rule",
+    "the client rejects all routes of the port and keeps its previous configuration (see `maille proxies`); use fewer repetitions, or split the rule",
 );
-const NESTED: Kept =
-    Otherwise("these are single characters, and other texts match: write the class out");
+const NESTED: Kept = Otherwise(
+    "the operators are read as literal characters, so different strings match; list the characters in one class",
+);
 
 pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     row(
         Feature::Ports,
         "`Service`: ports, `targetPort` by number and name, `appProtocol`",
         Wholly,
-        Otherwise("ports that may be HTTP; beside endpoints in the mesh those outside are left out"),
+        Otherwise("only ports that can carry HTTP; if a Service has meshed endpoints, its unmeshed endpoints are not used"),
     ),
     row(
         Feature::Requests,
         "`HTTPRoute`: matches on path, method, headers and query",
         Wholly,
         Otherwise(
-            "every call is a POST without a query, with the headers that the program sets: what asks for another is left out",
+            "every call is a POST without a query, with the headers that the application sets; matches that require anything else are ignored",
         ),
     ),
     row(
         Feature::LongExpressions,
-        "regular expressions: repetitions beyond 1,000, those within each other multiplied",
+        "regular expressions with more than 1,000 repetitions (nested counts are multiplied)",
         TOO_OFTEN,
         TOO_OFTEN,
     )
     .said(expressions::repeats_too_often),
     row(
         Feature::NestedClasses,
-        "regular expressions: classes within classes, `[a-z&&[^b]]`",
+        "regular expressions with nested character classes, such as `[a-z&&[^b]]`",
         NESTED,
         NESTED,
     )
@@ -58,30 +59,30 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     ),
     row(
         Feature::AttemptLimits,
-        "the limit of an attempt: `timeouts.backendRequest`, `retries.perTryTimeout`",
+        "per-attempt timeouts (`timeouts.backendRequest`, `retries.perTryTimeout`)",
         Wholly,
-        Otherwise("only where nothing is retried"),
+        Otherwise("applied only if retries are disabled"),
     )
     .said(said::attempt_limit),
     row(
         Feature::Redirects,
         "`RequestRedirect`",
         Wholly,
-        Refused("a call that meets one ends with `UNAVAILABLE`"),
+        Refused("matching calls fail with `UNAVAILABLE`"),
     )
     .said(|object| said::filter(object, Feature::Redirects)),
     row(
         Feature::Rewrites,
         "`URLRewrite`",
         Wholly,
-        Refused("a call that meets one ends with `UNAVAILABLE`, for unchanged it would be another"),
+        Refused("matching calls fail with `UNAVAILABLE` rather than being sent without the rewrite"),
     )
     .said(|object| said::filter(object, Feature::Rewrites)),
     row(
         Feature::HeaderChanges,
         "`RequestHeaderModifier`, `ResponseHeaderModifier`",
         Wholly,
-        LeftOut("headers are the program's own"),
+        LeftOut("proxyless gRPC sends the application's headers unchanged"),
     )
     .said(|object| said::filter(object, Feature::HeaderChanges)),
     row(
@@ -94,55 +95,55 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Feature::TcpRoutes,
         "`TCPRoute`: weights",
         Wholly,
-        Otherwise("a gRPC program's calls are shared out, not its connections"),
+        Otherwise("proxyless gRPC splits calls, not connections"),
     )
     .said(|object| said::kind(object, Kind::TcpRoute)),
     row(
         Feature::TlsRoutes,
-        "`TLSRoute`: names, weights",
+        "`TLSRoute`: hostnames, weights",
         Wholly,
-        Refused("a gRPC program asks for no name, and its calls end with `UNAVAILABLE`"),
+        Refused("proxyless gRPC sends no server name to match, so calls fail with `UNAVAILABLE`"),
     )
     .said(|object| said::kind(object, Kind::TlsRoute)),
     row(
         Feature::OpenConnections,
-        "open connections, when a `TCPRoute` or `TLSRoute` changes: they stay",
+        "keeping connections open when a `TCPRoute` or `TLSRoute` changes",
         Otherwise(
-            "the first such route of a port, the end of one, and a change of its names end them after the Envoy's drain time",
+            "adding a port's first such route, deleting one, or changing its hostnames closes connections after Envoy's drain time",
         ),
-        Otherwise("a gRPC program has none"),
+        Otherwise("not applicable to proxyless gRPC"),
     ),
     row(
         Feature::Mirrors,
         "`RequestMirror`",
         Wholly,
-        LeftOut("nothing is copied"),
+        LeftOut("calls are not mirrored"),
     )
     .said(|object| said::filter(object, Feature::Mirrors)),
     row(
         Feature::Cors,
         "`CORS`",
         Wholly,
-        LeftOut("a gRPC program asks for no leave"),
+        LeftOut("proxyless gRPC does not use CORS"),
     )
     .said(|object| said::filter(object, Feature::Cors)),
     row(
         Feature::ConsumerRoutes,
-        "routes of the client's own namespace to a `Service` of another; several parents, and ports of them",
+        "consumer routes (in the client's namespace, for a `Service` in another); multiple parents; parent ports",
         Wholly,
         Wholly,
     ),
     row(
         Feature::Authorization,
-        "`AuthorizationPolicy`: allow and deny, by identity, namespace, port, method and path; of opaque connections before the application hears of them",
+        "`AuthorizationPolicy`: allow and deny by identity, namespace, port, method and path; opaque connections are authorized before they reach the application",
         Wholly,
         Wholly,
     ),
     row(
         Feature::DeniedPaths,
-        "`AuthorizationPolicy`: paths of a denial",
+        "`AuthorizationPolicy`: paths in a `Deny` policy",
         Otherwise(
-            "a path that has one of their characters encoded (`%2F`), or a `;` where one of them has a `/`, is denied too, whatever it is: an application might read it as that one",
+            "Envoy also denies any path that percent-encodes a character of a denied path (such as `%2F`), or has `;` where a denied path has `/`, because an application might treat it as the denied path",
         ),
         Wholly,
     )
@@ -150,43 +151,43 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     row(
         Feature::Rehearsals,
         "`AuthorizationPolicy.audit`, `MeshSettings.defaultAuthorization: Audit`",
-        Otherwise("whom it would refuse is counted without a name, and not written down"),
-        LeftOut("whom it would refuse is let through without a word"),
+        Otherwise("would-be denials are counted without a name, and are not logged"),
+        LeftOut("would-be denials are allowed and not reported"),
     )
     .said(said::rehearsal),
     row(
         Feature::PlainText,
-        "`MeshSettings.mtls`: plain text, where `Permissive` has it accepted",
+        "`MeshSettings.mtls`: accepting plaintext in `Permissive` mode",
         Wholly,
-        LeftOut("a server takes mutual TLS alone"),
+        LeftOut("proxyless gRPC servers accept only mutual TLS"),
     )
     .said(said::plain_text),
     row(
         Feature::AccessLogs,
         "`accessLog` of `Workload` and `MeshSettings`",
         Otherwise(
-            "a change of it ends the Envoy's opaque connections after its drain time; whom an Envoy refuses in the handshake it does not write down",
+            "changing it closes opaque connections after Envoy's drain time; clients rejected during the TLS handshake are not logged",
         ),
-        LeftOut("a gRPC program has none"),
+        LeftOut("not applicable to proxyless gRPC"),
     )
     .said(said::access_log),
     row(
         Feature::RevokedIdentities,
-        "revocation (`maille ca revoke`) of an identity, live connections too",
-        Otherwise("opaque connections and WebSockets of everybody end with those of the revoked one"),
-        Otherwise("calls under way go on for up to ten minutes"),
+        "revoking an identity (`maille ca revoke`), including its open connections",
+        Otherwise("the opaque connections and WebSockets of all clients are closed, not only those of the revoked identity"),
+        Otherwise("calls in flight continue for up to ten minutes"),
     ),
     row(
         Feature::RevokedCertificates,
-        "revocation of one certificate",
-        Otherwise("as of an identity; but a server's certificate is not asked, its identity is"),
-        LeftOut("gRPC knows no certificates; `maille ca revoke` says so, and which identity to revoke instead"),
+        "revoking a single certificate",
+        Otherwise("as for an identity, but servers are checked only by identity, not by certificate"),
+        LeftOut("gRPC cannot reject individual certificates; `maille ca revoke` warns about this and names the identity to revoke instead"),
     ),
     row(
         Feature::Upstreams,
         "`Workload.upstreams`",
         Wholly,
-        LeftOut("a gRPC program calls services by their names"),
+        LeftOut("proxyless gRPC calls Services by name"),
     )
     .said(said::upstreams),
     row(
@@ -199,7 +200,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Feature::ConnectTimeouts,
         "`TrafficPolicy.connectTimeout`",
         Wholly,
-        LeftOut("gRPC has its own"),
+        LeftOut("gRPC uses its own connect timeout"),
     )
     .said(|object| {
         said::policy(object, "connectTimeout", |spec| {
@@ -216,7 +217,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Feature::ConnectionLimits,
         "`TrafficPolicy.limits`: `maxConnections`, `maxPendingRequests`",
         Wholly,
-        LeftOut("gRPC limits requests alone, to 1,024 where nothing is said"),
+        LeftOut("gRPC limits only requests, to 1,024 by default"),
     )
     .said(|object| {
         said::policy(object, "limits", |spec| {
@@ -227,16 +228,16 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     }),
     row(
         Feature::Ejection,
-        "`TrafficPolicy.ejection`",
+        "`TrafficPolicy.ejection` (outlier detection)",
         Wholly,
         Otherwise(
-            "who fails in every call of an interval is ejected, from `consecutiveErrors` calls on; never the only endpoint",
+            "an endpoint is ejected if all its calls in an interval fail and there were at least `consecutiveErrors` of them; a sole endpoint is never ejected",
         ),
     )
     .said(|object| said::policy(object, "ejection", |spec| spec.ejection.is_some())),
     row(
         Feature::Retries,
-        "`TrafficPolicy.retries`: attempts and pauses, on gRPC's statuses",
+        "`TrafficPolicy.retries`: attempts, backoff, retries on gRPC status codes",
         Wholly,
         Wholly,
     ),
@@ -244,7 +245,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Feature::RetryBudgets,
         "`TrafficPolicy.retries.budget`",
         Wholly,
-        LeftOut("gRPC has none"),
+        LeftOut("gRPC has no retry budget"),
     )
     .said(|object| {
         said::policy(object, "retries.budget", |spec| {
@@ -254,9 +255,9 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     }),
     row(
         Feature::HttpStatuses,
-        "`TrafficPolicy.retries.on`: statuses of HTTP, `gateway-error`, `5xx`",
+        "`TrafficPolicy.retries.on`: HTTP status codes, `gateway-error`, `5xx`",
         Wholly,
-        LeftOut("gRPC sees its own statuses alone"),
+        LeftOut("gRPC retries only on gRPC status codes"),
     )
     .said(|object| {
         said::retried(object, |on| {
@@ -270,9 +271,9 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Feature::Resets,
         "`TrafficPolicy.retries.on`: `reset`, `refused-stream`",
         Otherwise(
-            "to an Envoy that calls, a refused stream is a reset too; an Envoy before the application answers either with 503, which only `gateway-error` sees",
+            "a client-side Envoy treats a refused stream as a reset too; a server-side Envoy turns both into a 503 response, which only `gateway-error` matches",
         ),
-        LeftOut("gRPC repeats by itself what a server has certainly not seen, and nothing else of these"),
+        LeftOut("gRPC retries only calls that certainly did not reach the server, and does so automatically"),
     )
     .said(|object| {
         said::retried(object, |on| {
@@ -281,28 +282,28 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     }),
     row(
         Feature::RoundRobin,
-        "balancing: `roundRobin`",
+        "load balancing: `roundRobin`",
         Wholly,
         Wholly,
     ),
     row(
         Feature::RingHash,
-        "balancing: `ringHash` by a header",
+        "load balancing: `ringHash` by a header",
         Wholly,
         Wholly,
     ),
     row(
         Feature::ClientAddresses,
-        "balancing by the client's address: `Service.sessionAffinity: ClientIP`, `ringHash` without a header",
+        "load balancing by client address: `Service.sessionAffinity: ClientIP`, `ringHash` without a header",
         Wholly,
-        Otherwise("at random: a gRPC program does not hash its address"),
+        Otherwise("proxyless gRPC does not hash its address, and picks endpoints at random"),
     )
     .said(said::client_addresses),
     row(
         Feature::LeastRequest,
-        "balancing: `leastRequest`, `maglev`",
+        "load balancing: `leastRequest`, `maglev`",
         Wholly,
-        LeftOut("a gRPC program balances by `roundRobin` and `ringHash` instead"),
+        LeftOut("proxyless gRPC uses `roundRobin` and `ringHash`, respectively"),
     )
     .said(|object| {
         said::balanced(object, |by| {
@@ -311,36 +312,36 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     }),
     row(
         Feature::PeakEwma,
-        "balancing: `peakEwma`",
-        LeftOut("an Envoy balances by `leastRequest` instead"),
-        LeftOut("a gRPC program balances by `roundRobin` instead"),
+        "load balancing: `peakEwma`",
+        LeftOut("Envoy uses `leastRequest` instead"),
+        LeftOut("proxyless gRPC uses `roundRobin` instead"),
     )
     .said(|object| said::balanced(object, |by| by.algorithm == Algorithm::PeakEwma)),
     row(
         Feature::Places,
-        "near endpoints first, by locality",
+        "locality-aware load balancing",
         Wholly,
-        Otherwise("further ones only once none of the nearer is healthy"),
+        Otherwise("more distant endpoints are used only when no nearer endpoint is healthy"),
     ),
     row(
         Feature::Telemetry,
-        "why a request failed; metrics",
+        "error details and metrics",
         Otherwise(
-            "in Envoy's words, and no header `maille-error`; the agent shows what Envoy has counted under the same names, without peers, routes and gRPC's statuses",
+            "Envoy's own error messages, without the `maille-error` header; the agent exports Envoy's counters under Maille's metric names, without peer, route and gRPC status labels",
         ),
-        Otherwise("by gRPC's statuses; the program has its own metrics"),
+        Otherwise("errors are gRPC status codes; the application provides its own metrics"),
     ),
     row(
         Feature::LoadReports,
-        "load reports, for `maille stat`: requests by service and port, what failed, what is under way, connections",
+        "load reports for `maille stat`: requests by Service and port, failures, requests in flight, connections",
         Otherwise(
-            "an Envoy times no answers; what it calls of a service in the first seconds after it heard of it may be missing",
+            "no latencies; requests in the first seconds after Envoy discovers a Service may be missing",
         ),
-        Otherwise("a gRPC program times no answers, and has no opaque connections"),
+        Otherwise("no latencies and no opaque connections"),
     ),
     row(
         Feature::Agent,
-        "names by DNS, the application's health, registration: by the agent beside it",
+        "DNS, application health checks and registration (provided by the agent for Envoy and gRPC)",
         Wholly,
         Wholly,
     ),

@@ -7,11 +7,31 @@ use super::*;
 use crate::model::Command;
 use crate::model::tests::{Log, instance};
 
-/// `docs/capabilities.md`.
+const HEAD: &str = "\
+<!-- Generated from controller/src/capabilities/table.rs. Do not edit; run the tests with UPDATE_DOCS=1. -->
+
+# Client support
+
+Maille configures three kinds of xDS client: its own `maille-proxy`, [Envoy](../guides/envoy.md) and
+[proxyless gRPC](../guides/proxyless-grpc.md) applications. The table shows how each of them handles
+each feature.
+
+- **supported**: the feature works as documented.
+- **ignored**: the setting is not sent to the client.
+- **rejected**: affected requests fail, because ignoring the setting would misroute them.
+- Any other text describes how the client's behaviour differs.
+
+If a resource uses a feature that differs for a kind of client present in the mesh, `maille apply`
+prints a warning. The warning also appears in `maille get -o wide` and in the resource's
+`PartiallyKept` condition.
+
+| Feature | maille-proxy | Envoy | Proxyless gRPC |
+|---|---|---|---|
+";
+
+/// Generates `docs/reference/client-support.md`.
 fn page() -> String {
-    let mut page = String::from(
-        "# What each kind of client keeps\n\nMade from the code (`controller/src/capabilities/table.rs`), which the translation asks, and tests compare. What is *left out* the client is told nothing of. What is *refused* ends with an error, for without it something else would happen than what is written. Where an Envoy or a gRPC program does it otherwise, `maille apply` says so of objects that ask for it, once the mesh has some, and so do `maille get -o wide` and the object's condition `PartiallyKept`. [`docs/grpc.md`](grpc.md) says more of the last column.\n\n| | maille-proxy | Envoy | gRPC program |\n|---|---|---|---|\n",
-    );
+    let mut page = String::from(HEAD);
     for row in &TABLE {
         let [native, envoy, grpc] = Dialect::ALL.map(|dialect| row.kept_by(dialect));
         writeln!(page, "| {} | {native} | {envoy} | {grpc} |", row.what).unwrap();
@@ -97,19 +117,24 @@ fn an_expression_that_others_read_otherwise_is_said_where_it_stands() {
         panic!("{:?}", said(&log));
     };
     assert_eq!(path, "spec.rules[0].matches[0].path.value");
-    assert!(text.ends_with("(this mesh has gRPC programs)"), "{text}");
+    assert!(
+        text.ends_with("(this mesh has proxyless gRPC applications)"),
+        "{text}"
+    );
 }
 
 #[test]
 fn the_page_is_made_from_the_table() {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/capabilities.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/client-support.md"
+    );
+    let generated = page();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(file, page()).unwrap();
+        std::fs::write(path, &generated).unwrap();
     }
-    let page_there = std::fs::read_to_string(file).unwrap_or_default();
-    assert_eq!(
-        page_there,
-        page(),
-        "docs/capabilities.md is old: run this test with UPDATE_DOCS=1"
+    assert!(
+        generated == std::fs::read_to_string(path).unwrap_or_default(),
+        "docs/reference/client-support.md is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
     );
 }

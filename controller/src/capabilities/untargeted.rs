@@ -12,7 +12,7 @@ pub(super) fn target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)
     let selector = &mesh.services().get(&service)?.object.spec.selector;
     mesh.select(namespace, selector).is_empty().then(|| {
         let text = format!(
-            "Service {service} finds no workload now, and until it does this policy is about nobody"
+            "Service {service} currently selects no workloads, so this policy has no effect until it does"
         );
         ("spec.targetRef".to_owned(), text)
     })
