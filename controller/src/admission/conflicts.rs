@@ -18,10 +18,10 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
     if settings.sidecar == Sidecar::Envoy {
         let missing = match (&settings.envoy_image, settings.native_sidecar) {
             (None, _) => Some(
-                "there is no image of an Envoy: set `injection.envoyImage` or config.maille.dev/envoy-image",
+                "no Envoy image is configured; set `injection.envoyImage` or config.maille.dev/envoy-image",
             ),
             (_, false) => Some(
-                "an Envoy stands among the init containers, and this cluster or config.maille.dev/native-sidecar forbids it",
+                "Envoy requires native sidecars, which are disabled for this cluster or by config.maille.dev/native-sidecar",
             ),
             (Some(_), true) => None,
         };
@@ -31,13 +31,13 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
     for container in containers(spec) {
         let name = container["name"].as_str().unwrap_or_default();
         if OURS.contains(&name) {
-            let text = "the name is the sidecar's: choose another one".to_owned();
+            let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("container {name}"), text));
         }
         let user = container["securityContext"]["runAsUser"].as_u64().or(whole);
         if user == Some(settings.uid.into()) {
             let text = format!(
-                "it runs as user {}, as the sidecar does, so its traffic would pass the mesh by: choose another user, or set config.maille.dev/proxy-uid",
+                "runs as user {}, the same as the sidecar, so its traffic would bypass the mesh; choose another user, or set config.maille.dev/proxy-uid",
                 settings.uid
             );
             problems.push(problem(format!("container {name}"), text));
@@ -50,14 +50,14 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
         {
             let is_envoys = settings.sidecar == Sidecar::Envoy && port == u64::from(ADMIN_PORT);
             if is_envoys || PORTS.iter().any(|own| u64::from(*own) == port) {
-                let text = format!("port {port} is the sidecar's: choose another one");
+                let text = format!("port {port} is reserved for the sidecar; choose another port");
                 problems.push(problem(format!("container {name}"), text));
             }
         }
     }
     for volume in spec["volumes"].as_array().into_iter().flatten() {
         if let Some(name @ (IDENTITY | DATA)) = volume["name"].as_str() {
-            let text = "the name is the sidecar's: choose another one".to_owned();
+            let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("volume {name}"), text));
         }
     }

@@ -114,7 +114,9 @@ async fn tell(client: Client, mut news: mpsc::Receiver<News>, dropped: Counter) 
         let published = tokio::time::timeout(LIMIT, recorder.publish(&event, &owner)).await;
         match published.unwrap_or_else(|late| Err(kube::Error::Service(Box::new(late)))) {
             Ok(()) => drop(told.insert(key, Instant::now())),
-            Err(error) => debug!(%error, "an event was not taken; the owner's next pod tells it"),
+            Err(error) => {
+                debug!(%error, "cannot publish the injection event; retrying with the owner's next pod")
+            }
         }
     }
 }
@@ -161,7 +163,7 @@ mod tests {
                 uid: Some("u".to_owned()),
                 ..ObjectReference::default()
             };
-            let (what, text) = (Told::Injected, "the pod gets a sidecar".to_owned());
+            let (what, text) = (Told::Injected, "sidecar injected".to_owned());
             let sent = queue.try_send(News { owner, what, text });
             assert!(sent.is_ok());
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use serde_saphyr::UserMessageFormatter;
 
 use super::inject::{Injector, Outcome, Surroundings};
 use super::uninject::uninject;
@@ -34,7 +35,7 @@ impl std::fmt::Display for Report {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
     /// A document cannot be read.
-    #[error("document {number} is neither YAML nor JSON: {text}")]
+    #[error("document {number} is not valid YAML or JSON: {text}")]
     Unreadable {
         /// From 1.
         number: usize,
@@ -70,7 +71,7 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
                 let told = ["injected".to_owned()].into_iter().chain(warnings);
                 (Some(pod), told.collect::<Vec<_>>().join("; "))
             }
-            Outcome::Skipped(skip) => (None, format!("left as it is: {skip}")),
+            Outcome::Skipped(skip) => (None, format!("skipped: {skip}")),
             Outcome::Refused(problems) => {
                 let texts: Vec<String> = problems.iter().map(ToString::to_string).collect();
                 refused.push(texts.join("; "));
@@ -95,8 +96,8 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
 /// The text cannot be read.
 pub fn uninject_file(text: &str) -> Result<(String, Vec<Report>), FileError> {
     Ok(rewrite(read(text)?, |_, pod| match uninject(pod) {
-        Some((pod, _)) => (Some(pod), "taken back".to_owned()),
-        None => (None, "left as it is: it has no sidecar".to_owned()),
+        Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
+        None => (None, "skipped: no sidecar to remove".to_owned()),
     }))
 }
 
@@ -133,7 +134,7 @@ fn parse(text: &str) -> Result<Value, String> {
     let value = serde_saphyr::from_str_with_options::<Option<Value>>(text, options);
     value
         .map(Option::unwrap_or_default)
-        .map_err(|error| error.to_string())
+        .map_err(|error| error.render_with_formatter(&UserMessageFormatter))
 }
 
 /// Or YAML that looks like it, which comes out as JSON then.

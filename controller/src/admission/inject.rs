@@ -153,7 +153,7 @@ impl Injector {
                     _ => Err(Problem {
                         name: (*name).to_owned(),
                         place: place.to_owned(),
-                        text: format!("`{said}` is neither `enabled` nor `disabled`"),
+                        text: format!("`{said}` is not valid; use `enabled` or `disabled`"),
                     }),
                 };
             }
@@ -198,24 +198,24 @@ impl Injector {
         let level = namespace["labels"][SECURITY_LEVEL].as_str();
         if let (Some(level @ ("baseline" | "restricted")), false) = (level, settings.by_node) {
             warnings.push(format!(
-                "the namespace enforces the pod security level `{level}`, which forbids {INIT} its NET_ADMIN: \
-                 let nodes redirect (docs/cni.md), or label it {SECURITY_LEVEL}=privileged"
+                "the namespace enforces the pod security level `{level}`, which denies NET_ADMIN to {INIT}; \
+                 use the CNI plugin (docs/guides/cni.md), or label the namespace {SECURITY_LEVEL}=privileged"
             ));
         }
         let has_inits = count(&pod["spec"], "initContainers") > 0;
         if settings.by_node && has_inits && !settings.native_sidecar {
-            let text = "nodes redirect before anything starts, and a sidecar that is no native one starts after the pod's init containers: these reach nobody by TCP";
+            let text = "the pod's init containers cannot open TCP connections: the CNI plugin redirects traffic from the start, but a non-native sidecar starts after them; use a native sidecar";
             warnings.push(text.to_owned());
         }
         if self.mesh.resolvers.is_empty() && proxy_config::asks_others(&pod["spec"]) {
-            let text = "by its dnsPolicy the pod does not ask the cluster's name servers, and starts only if its own know the controllers: name the cluster's in `injection.resolvers`";
+            let text = "the pod's dnsPolicy bypasses the cluster's DNS servers, so the pod starts only if its own servers can resolve the controllers; list the cluster's DNS servers in `injection.resolvers`";
             warnings.push(text.to_owned());
         }
         let ends = pod["spec"]["restartPolicy"]
             .as_str()
             .is_some_and(|one| one != "Always");
         if ends && !settings.native_sidecar {
-            let text = "without native sidecars in this cluster the pod does not end by itself: let its last command be `curl -X POST http://127.0.0.1:4790/drain`, which ends the sidecar";
+            let text = "the pod will not terminate by itself because native sidecars are disabled in this cluster; run `curl -X POST http://127.0.0.1:4790/drain` as its last command to stop the sidecar";
             warnings.push(text.to_owned());
         }
         warnings
@@ -346,7 +346,7 @@ fn misshapen(pod: &Value) -> Vec<Problem> {
     let problems = wrong.map(|(name, form, _)| Problem {
         name: name.to_owned(),
         place: "the pod".to_owned(),
-        text: format!("it has to be a {form}"),
+        text: format!("must be a {form}"),
     });
     problems.collect()
 }

@@ -77,10 +77,10 @@ struct Refusal {
 /// Reads a question.
 pub(super) fn read(body: &[u8]) -> Result<Request, String> {
     let asked: Asked = serde_json::from_slice(body)
-        .map_err(|error| format!("this is no AdmissionReview: {error}"))?;
+        .map_err(|error| format!("invalid AdmissionReview: {error}"))?;
     if asked.api_version != VERSION {
         let version = asked.api_version;
-        return Err(format!("{version} is not spoken here; use {VERSION}"));
+        return Err(format!("unsupported API version {version}; use {VERSION}"));
     }
     Ok(asked.request)
 }
@@ -209,6 +209,6 @@ mod tests {
                 .unwrap_err()
                 .contains("use admission.k8s.io/v1")
         );
-        assert!(read(b"{}").unwrap_err().contains("no AdmissionReview"));
+        assert!(read(b"{}").unwrap_err().contains("invalid AdmissionReview"));
     }
 }

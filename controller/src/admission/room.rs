@@ -53,12 +53,17 @@ impl Room {
         };
         let body = Limited::new(body, BODY).collect();
         let body = tokio::time::timeout(BODY_TIMEOUT, body).await;
-        let body = body.map_err(|_| (StatusCode::REQUEST_TIMEOUT, "no end came".to_owned()))?;
+        let body = body.map_err(|_| {
+            (
+                StatusCode::REQUEST_TIMEOUT,
+                "timed out reading the request body".to_owned(),
+            )
+        })?;
         let body = body.map_err(|error| (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?;
         let body = body.to_bytes();
         let count = u32::try_from(values(&body)).unwrap_or(u32::MAX);
         if count > VALUES {
-            let text = format!("it has {count} values, and at most {VALUES} are read");
+            let text = format!("the request has {count} JSON values; the limit is {VALUES}");
             return Err((StatusCode::PAYLOAD_TOO_LARGE, text));
         }
         let room = self.values.acquire_many(count).await;

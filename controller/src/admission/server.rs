@@ -79,11 +79,12 @@ impl AdmissionMetrics {
             dropped: Counter::default(),
         };
         metrics.register(|registry| {
-            let text = "Pods that the API server asked about, by what became of them";
+            let text = "Pod admission requests, by outcome and reason";
             registry.register("injections", text, own.answers.clone());
-            let text = "From a question of the API server's to the answer";
+            let text = "Time taken to respond to a pod admission request";
             registry.register("injection_seconds", text, own.seconds.clone());
-            let text = "Events for pods' owners that were not told, since too many waited";
+            let text =
+                "Injection events dropped because too many were queued or recently published";
             registry.register("injection_events_dropped", text, own.dropped.clone());
         });
         own
@@ -147,7 +148,7 @@ impl Admission {
         let (status, kind, body) = match self.answer(request).await {
             Ok(answer) => (StatusCode::OK, "application/json", answer.written()),
             Err((status, text)) => {
-                warn!(%status, text, "could not answer the API server");
+                warn!(%status, text, "cannot process an admission request");
                 (
                     status,
                     "text/plain; charset=utf-8",
@@ -165,7 +166,7 @@ impl Admission {
     async fn answer(&self, request: Request<Incoming>) -> Result<Answer, Failure> {
         let begun = Instant::now();
         if request.method() != Method::POST {
-            let text = "only POST".to_owned();
+            let text = "only POST is allowed".to_owned();
             return Err((StatusCode::METHOD_NOT_ALLOWED, text));
         }
         let path = request.uri().path().to_owned();
@@ -177,7 +178,7 @@ impl Admission {
                 answer
             }
             "/validate" => Ok(self.validate(&asked)),
-            _ => Err((StatusCode::NOT_FOUND, format!("{path} is not served"))),
+            _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),
         }
     }
 
@@ -209,7 +210,7 @@ impl Admission {
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
         let outcome = decide(&self.injector, &asked.object, vip_range, known, now).await;
         let outcome = outcome.map_err(|error| {
-            let text = format!("namespace {} cannot be looked up: {error}", asked.namespace);
+            let text = format!("cannot look up namespace {}: {error}", asked.namespace);
             (StatusCode::SERVICE_UNAVAILABLE, text)
         })?;
         let pod = name(&asked.object);
@@ -224,7 +225,7 @@ impl Admission {
                 patch, warnings, ..
             } => {
                 debug!(namespace = asked.namespace, pod, "injected");
-                let text = ["the pod gets a sidecar"].into_iter().map(str::to_owned);
+                let text = ["sidecar injected"].into_iter().map(str::to_owned);
                 tell(
                     Told::Injected,
                     text.chain(warnings.clone()).collect::<Vec<_>>().join("; "),
@@ -236,7 +237,7 @@ impl Admission {
                 )
             }
             Outcome::Skipped(skip) => {
-                let text = format!("the pod gets no sidecar: {skip}");
+                let text = format!("sidecar not injected: {skip}");
                 let surprise = skip.is_surprise().then_some(text);
                 if let Some(text) = &surprise {
                     info!(namespace = asked.namespace, pod, text, "not injected");
@@ -288,7 +289,7 @@ async fn answer_all<F: Future<Output = Response<Full<Bytes>>>>(
         }
     };
     if let Err(failure) = served {
-        debug!(%failure, "a connection of the webhook's ended");
+        debug!(%failure, "webhook connection failed");
     }
 }
 

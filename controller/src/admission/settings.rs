@@ -153,7 +153,7 @@ impl Settings {
             Some("native") => self.sidecar = Sidecar::Native,
             Some("envoy") => self.sidecar = Sidecar::Envoy,
             Some(other) => {
-                let text = format!("`{other}` is neither `native` nor `envoy`");
+                let text = format!("`{other}` is not valid; use `native` or `envoy`");
                 problems.push(problem(SIDECAR, text));
             }
         }
@@ -210,7 +210,7 @@ pub(super) fn not_understood(annotations: &Value) -> Vec<String> {
     let without = names.filter(|name| table::of_linkerd(name).is_none());
     let told = without.filter_map(|name| {
         let why = table::why_not(name)?;
-        Some(format!("{name} has no effect here: {why}"))
+        Some(format!("{name} has no effect in Maille: {why}"))
     });
     told.collect()
 }
@@ -218,12 +218,12 @@ pub(super) fn not_understood(annotations: &Value) -> Vec<String> {
 /// All settings for a person at a terminal.
 pub fn settings_help() -> String {
     let mut help =
-        "Settings (annotations config.maille.dev/NAME of a pod or its namespace):\n".to_owned();
+        "Settings (config.maille.dev/NAME annotations on a pod or its namespace):\n".to_owned();
     for setting in table::SETTINGS {
         let (name, form, default) = (setting.name, setting.form, setting.default);
         let meaning = setting.meaning;
         help.push_str(&format!(
-            "  {name}: {form}; without it {default}\n      {meaning}\n"
+            "  {name}: {form} [default: {default}]\n      {meaning}\n"
         ));
     }
     help.replace('`', "")

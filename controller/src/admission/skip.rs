@@ -75,16 +75,21 @@ impl Skip {
 impl fmt::Display for Skip {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Self::NotAsked => "neither it nor its namespace has maille.dev/inject: enabled",
+            Self::NotAsked => "neither the pod nor its namespace has maille.dev/inject: enabled",
             Self::Disabled => "maille.dev/inject is disabled",
-            Self::Injected => "it has a sidecar already",
-            Self::HostNetwork => "hostNetwork: redirection would catch the whole node's traffic",
-            Self::Windows => "it runs on Windows, where there is no sidecar",
-            Self::Fargate => "it runs on Fargate, where no pod's traffic can be redirected",
-            Self::Mirror => "it is a static pod: inject the file on its node",
-            Self::NoAccount => "it has no service account, by which it would be known",
+            Self::Injected => "the pod already has a sidecar",
+            Self::HostNetwork => {
+                "the pod uses hostNetwork, so redirection would capture all of the node's traffic"
+            }
+            Self::Windows => "Windows pods are not supported",
+            Self::Fargate => "Fargate does not allow traffic redirection",
+            Self::Mirror => "this is a static pod; inject its manifest file on the node",
+            Self::NoAccount => "the pod has no service account to derive an identity from",
             Self::OtherMesh(mesh) => {
-                return write!(out, "it has a sidecar of {mesh}: take that out first");
+                return write!(
+                    out,
+                    "the pod already has a sidecar from {mesh}; remove it first"
+                );
             }
         })
     }

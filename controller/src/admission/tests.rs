@@ -358,7 +358,7 @@ fn a_pod_that_is_to_end_has_a_native_sidecar_whatever_is_said() {
     let (done, warnings) = injected(&injector(|all| all.native_sidecars = false), &pod);
     assert_eq!(done["spec"]["containers"][0]["name"], "maille-proxy");
     assert!(
-        warnings[0].contains("does not end by itself"),
+        warnings[0].contains("will not terminate by itself"),
         "{warnings:?}"
     );
 }
@@ -410,7 +410,7 @@ fn a_pods_own_word_counts_before_its_namespaces() {
     let says = |said: &'static str| {
         move |pod: &mut Value| pod["metadata"]["labels"]["maille.dev/inject"] = json!(said)
     };
-    check(Value::Null, |_| (), "neither it nor its namespace");
+    check(Value::Null, |_| (), "neither the pod nor its namespace");
     check(enabled.clone(), |_| (), "injected");
     check(disabled.clone(), |_| (), "is disabled");
     check(disabled, says("enabled"), "injected");
@@ -418,7 +418,7 @@ fn a_pods_own_word_counts_before_its_namespaces() {
     check(
         enabled,
         says("yes"),
-        "refused: maille.dev/inject of the pod: `yes` is neither",
+        "refused: maille.dev/inject of the pod: `yes` is not valid",
     );
 }
 
@@ -454,7 +454,7 @@ fn what_cannot_be_in_the_mesh_is_left_alone_with_the_reason() {
     check(
         enabled(),
         spec("hostNetwork", json!(true)),
-        "the whole node's traffic",
+        "all of the node's traffic",
     );
     check(enabled(), spec("os", json!({"name": "windows"})), "Windows");
     let fargate = json!("fargate-scheduler");
@@ -468,7 +468,7 @@ fn what_cannot_be_in_the_mesh_is_left_alone_with_the_reason() {
     check(
         enabled(),
         spec("initContainers", istio),
-        "a sidecar of Istio",
+        "a sidecar from Istio",
     );
     let mirror = |pod: &mut Value| {
         pod["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "a"});
@@ -486,11 +486,11 @@ fn what_has_no_room_for_a_sidecar_is_refused_with_every_reason() {
         pod["metadata"]["annotations"] = json!({"config.maille.dev/skip-ports": "1"});
     };
     for expected in [
-        "config.maille.dev/proxy-uid of the namespace: `0` is no id",
-        "config.maille.dev/skip-ports of the pod: there is no such setting; there are proxy-image",
-        "volume maille-data of the pod: the name is the sidecar's",
-        "container app of the pod: port 4743 is the sidecar's",
-        "it runs as user 2740",
+        "config.maille.dev/proxy-uid of the namespace: `0` is not an ID",
+        "config.maille.dev/skip-ports of the pod: unknown setting; valid settings: proxy-image",
+        "volume maille-data of the pod: this name is reserved for the sidecar",
+        "container app of the pod: port 4743 is reserved for the sidecar",
+        "runs as user 2740",
     ] {
         check(enabled.clone(), change, expected);
     }
@@ -502,18 +502,18 @@ fn what_is_no_pod_is_refused_with_the_place() {
     check(
         enabled(),
         |pod| pod["metadata"] = json!("web"),
-        "refused: metadata of the pod: it has to be a map",
+        "refused: metadata of the pod: must be a map",
     );
     check(
         enabled(),
         |pod| pod["metadata"]["annotations"] = json!([]),
-        "refused: metadata.annotations of the pod: it has to be a map",
+        "refused: metadata.annotations of the pod: must be a map",
     );
     // As the API server has one without containers, before it refuses it.
     check(
         enabled(),
         |pod| pod["spec"]["containers"] = Value::Null,
-        "refused: spec.containers of the pod: it has to be a list",
+        "refused: spec.containers of the pod: must be a list",
     );
     // Who writes down what a pod was before may write anything.
     let (mut spoilt, _) = injected(&injector(|_| ()), &web());
@@ -523,7 +523,7 @@ fn what_is_no_pod_is_refused_with_the_place() {
     check(
         enabled(),
         |pod| *pod = spoilt,
-        "refused: spec.volumes of the pod: it has to be a list",
+        "refused: spec.volumes of the pod: must be a list",
     );
 }
 
@@ -639,7 +639,10 @@ fn nothing_starts_before_an_init_container_has_seen_that_the_node_redirects() {
     }
     let classic = json!({"config.maille.dev/native-sidecar": "disabled"});
     let (_, warnings) = check(classic, "Always", &["maille-init", "migrate"]);
-    assert!(warnings[0].contains("reach nobody"), "{warnings:?}");
+    assert!(
+        warnings[0].contains("cannot open TCP connections"),
+        "{warnings:?}"
+    );
     let at_once = json!({"config.maille.dev/proxy-await": "disabled", "config.maille.dev/proxy-uid": "65534"});
     let (init, _) = check(at_once, "Always", &before);
     assert_snapshot!(serde_saphyr::to_string(&init).unwrap());
@@ -684,8 +687,8 @@ fn linkerds_annotations_count_where_they_are_asked_for() {
         "keep-alive",
         "`TrafficPolicy`",
         "appProtocol: tcp",
-        "`proxy-image` is ours",
-        "no traces",
+        "use `config.maille.dev/proxy-image`",
+        "do not emit traces",
     ];
     let is_said = |reason: &&str| warnings.iter().any(|one| one.contains(*reason));
     assert!(reasons.iter().all(is_said), "{warnings:?}");
@@ -754,7 +757,7 @@ fn workloads_in_files_are_injected_and_come_back_as_they_were() {
         reports,
         [
             "deployment web: injected",
-            "pod node: left as it is: maille.dev/inject is disabled"
+            "pod node: skipped: maille.dev/inject is disabled"
         ]
     );
     assert!(
@@ -796,11 +799,12 @@ fn what_a_namespace_says_anew_is_refused_where_its_pods_would_be() {
     let good = namespace("enabled", "config.maille.dev/proxy-memory-limit");
     check(&Value::Null, &good, &[], &[]);
     let typo = namespace("enabled", "config.maille.dev/proxy-memory-limt");
-    let setting = "config.maille.dev/proxy-memory-limt of the namespace: there is no such setting";
+    let setting = "config.maille.dev/proxy-memory-limt of the namespace: unknown setting";
     check(&good, &typo, &[setting], &[]);
     check(&typo, &typo, &[], &[setting]);
     let label = namespace("true", "example.com/size");
-    let mark = "maille.dev/inject of the namespace: `true` is neither `enabled` nor `disabled`";
+    let mark =
+        "maille.dev/inject of the namespace: `true` is not valid; use `enabled` or `disabled`";
     check(&Value::Null, &label, &[mark], &[]);
 }
 
@@ -812,13 +816,13 @@ fn a_file_with_a_wrong_setting_gives_nothing_but_the_reason() {
         .to_string();
     assert_eq!(
         refused,
-        "pod a: config.maille.dev/egress of the pod: `never` is none of allow, deny"
+        "pod a: config.maille.dev/egress of the pod: `never` is not valid; use one of allow, deny"
     );
     let refused = inject_file("a: 1\n---\na: [", &injector(|_| ()))
         .unwrap_err()
         .to_string();
     assert!(
-        refused.contains("document 2 is neither YAML nor JSON"),
+        refused.contains("document 2 is not valid YAML or JSON"),
         "{refused}"
     );
 }

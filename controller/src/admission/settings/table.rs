@@ -1,4 +1,4 @@
-//! The settings, one row each: reading, checking, the answer to Linkerd's names and the page in `docs/injection.md` come of these rows.
+//! The settings, one row each: reading, checking, the answer to Linkerd's names and the page in `docs/reference/annotations.md` come of these rows.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ macro_rules! resource {
         Setting {
             name: $name,
             linkerd: &[$name],
-            form: "a quantity",
+            form: "quantity",
             default: $default,
             meaning: $meaning,
             read: |settings, text| {
@@ -81,69 +81,69 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "proxy-image",
         linkerd: &[],
-        form: "an image",
-        default: "`proxyImage`",
-        meaning: "the sidecar's image",
+        form: "image reference",
+        default: "`injection.proxyImage`",
+        meaning: "The sidecar image.",
         read: |settings, text| put(&mut settings.proxy_image, image(text)),
     },
     Setting {
         name: "init-image",
         linkerd: &[],
-        form: "an image",
-        default: "`initImage`",
-        meaning: "the image of `maille-init`",
+        form: "image reference",
+        default: "`injection.initImage`",
+        meaning: "The `maille-init` image.",
         read: |settings, text| put(&mut settings.init_image, image(text)),
     },
     Setting {
         name: "envoy-image",
         linkerd: &[],
-        form: "an image",
-        default: "`envoyImage`",
-        meaning: "the Envoy of pods with `maille.dev/sidecar: envoy`",
+        form: "image reference",
+        default: "`injection.envoyImage`",
+        meaning: "The Envoy image, for pods with `maille.dev/sidecar: envoy`.",
         read: |settings, text| put(&mut settings.envoy_image, image(text).map(Some)),
     },
     Setting {
         name: "image-pull-policy",
         linkerd: &["image-pull-policy"],
         form: "`Always`, `IfNotPresent` or `Never`",
-        default: "`imagePullPolicy`",
-        meaning: "when the node fetches these images",
+        default: "`injection.imagePullPolicy`",
+        meaning: "The pull policy for the injected images.",
         read: |settings, text| put(&mut settings.pull_policy, text.parse()),
     },
     redirection!(
         "skip-inbound-ports",
         &["skip-inbound-ports"],
         ports,
-        "ports, `22,8000-8100`",
-        "ports of the application that are reached directly, without the sidecar"
+        "ports, such as `22,8000-8100`",
+        "Application ports whose inbound traffic bypasses the sidecar."
     ),
     redirection!(
         "skip-outbound-ports",
         &["skip-outbound-ports"],
         ports,
         "ports",
-        "ports of others that are called directly"
+        "Destination ports whose outbound traffic bypasses the sidecar."
     ),
     redirection!(
         "skip-sources",
         &["skip-subnets"],
         networks,
-        "networks, `10.0.0.0/8,fd00::/8`",
-        "networks whose calls come in directly"
+        "CIDRs, such as `10.0.0.0/8,fd00::/8`",
+        "Source networks whose inbound traffic bypasses the sidecar."
     ),
     redirection!(
         "skip-destinations",
         &[],
         networks,
-        "networks",
-        "networks that are called directly"
+        "CIDRs",
+        "Destination networks whose outbound traffic bypasses the sidecar."
     ),
     Setting {
         name: "dns",
         linkerd: &[],
         form: "`off`, `servers` or `all`",
         default: "`off`",
-        meaning: "which DNS questions go to the sidecar, so that `<service>.<namespace>.mesh` is found: none, those to the pod's own name servers, or all",
+        meaning: "Which DNS queries are redirected to the sidecar so that `<service>.<namespace>.mesh` resolves: none, those to the pod's own name servers, or all.",
         read: |settings, text| {
             let mode = one_of(text, &["off", "servers", "all"])?;
             settings.redirection.insert("dns", mode);
@@ -155,7 +155,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &[],
         form: "`auto`, `nft` or `legacy`",
         default: "`auto`",
-        meaning: "which iptables `maille-init` uses",
+        meaning: "The iptables backend that `maille-init` uses.",
         read: |settings, text| {
             let variant = one_of(text, &["auto", "nft", "legacy"])?;
             settings.redirection.insert("iptables", variant);
@@ -166,8 +166,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "node-redirection",
         linkerd: &[],
         form: "`enabled` or `disabled`",
-        default: "`cni`",
-        meaning: "where nodes redirect: whether this pod's does. `disabled` gives it the init container that redirects, with its rights: for runtime classes with a kernel of their own (`docs/cni.md`)",
+        default: "`injection.cni`",
+        meaning: "Whether the CNI plugin, if enabled, redirects this pod's traffic. `disabled` uses the init container with `NET_ADMIN` instead, for runtime classes that have their own kernel (`docs/guides/cni.md`).",
         read: |settings, text| put(&mut settings.by_node, switch(text)),
     },
     Setting {
@@ -175,7 +175,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &[],
         form: "`auto` or `off`",
         default: "`auto`",
-        meaning: "whether the pod's IPv6 traffic goes through the sidecar, too. `off` lets it pass by: for nodes whose kernel cannot redirect it, where such a pod would not start",
+        meaning: "Whether IPv6 traffic is also redirected to the sidecar. Use `off` on nodes whose kernel cannot redirect IPv6, where the pod would otherwise fail to start.",
         read: |settings, text| {
             let ipv6 = one_of(text, &["auto", "off"])?;
             settings.redirection.insert("ipv6", ipv6);
@@ -186,80 +186,80 @@ pub(super) const SETTINGS: &[Setting] = &[
         "proxy-cpu-request",
         requests,
         "cpu",
-        "the limit, or `20m`; an Envoy's `50m`",
-        "CPU that the sidecar is sure of"
+        "the limit if set, otherwise `20m` (Envoy: `50m`)",
+        "The sidecar's CPU request."
     ),
     resource!(
         "proxy-cpu-limit",
         limits,
         "cpu",
         "none",
-        "CPU that the sidecar has at most"
+        "The sidecar's CPU limit."
     ),
     resource!(
         "proxy-memory-request",
         requests,
         "memory",
-        "the limit, or `24Mi`; an Envoy's `96Mi`",
-        "memory that the sidecar is sure of"
+        "the limit if set, otherwise `24Mi` (Envoy: `96Mi`)",
+        "The sidecar's memory request."
     ),
     resource!(
         "proxy-memory-limit",
         limits,
         "memory",
         "none",
-        "memory at which the sidecar is ended; an Envoy's limit is `96Mi` at least, for it needs that much"
+        "The sidecar's memory limit. Envoy's limit is raised to at least `96Mi`, the minimum that it needs."
     ),
     resource!(
         "proxy-ephemeral-storage-request",
         requests,
         "ephemeral-storage",
         "none",
-        "disk that the sidecar is sure of"
+        "The sidecar's ephemeral storage request."
     ),
     resource!(
         "proxy-ephemeral-storage-limit",
         limits,
         "ephemeral-storage",
         "none",
-        "disk at which the pod is evicted"
+        "The sidecar's ephemeral storage limit. The pod is evicted if the sidecar exceeds it."
     ),
     Setting {
         name: "proxy-workers",
         linkerd: &[],
         form: "1 to 64",
         default: "1",
-        meaning: "threads of the sidecar",
+        meaning: "The number of worker threads in the sidecar.",
         read: |settings, text| match text.parse() {
             Ok(workers @ 1..=WORKERS) => {
                 settings.proxy.insert("workers", json!(workers));
                 Ok(())
             }
-            _ => Err(format!("`{text}` is no number from 1 to {WORKERS}")),
+            _ => Err(format!("`{text}` is not a number from 1 to {WORKERS}")),
         },
     },
     Setting {
         name: "proxy-uid",
         linkerd: &["proxy-uid"],
-        form: "a user id",
+        form: "user ID",
         default: "2740",
-        meaning: "the user that the sidecar runs as; what runs as the same user passes the mesh by",
+        meaning: "The user that the sidecar runs as. Traffic from any process with the same user ID bypasses the mesh.",
         read: |settings, text| put(&mut settings.uid, id(text)),
     },
     Setting {
         name: "proxy-gid",
         linkerd: &["proxy-gid"],
-        form: "a group id",
-        default: "the image's",
-        meaning: "the group that the sidecar runs as",
+        form: "group ID",
+        default: "the image's group",
+        meaning: "The group that the sidecar runs as.",
         read: |settings, text| put(&mut settings.gid, id(text).map(Some)),
     },
     Setting {
         name: "native-sidecar",
         linkerd: &["proxy-enable-native-sidecar"],
         form: "`enabled` or `disabled`",
-        default: "`nativeSidecars`",
-        meaning: "whether the sidecar stands among the init containers (it starts before everything else and ends last) or among the others. Pods that are to come to an end have it there in any case, where the cluster can",
+        default: "`injection.nativeSidecars`",
+        meaning: "Whether the proxy runs as a native sidecar (an init container that starts first and stops last) or as a regular container. Pods that run to completion always get a native sidecar if the cluster supports it.",
         read: |settings, text| put(&mut settings.native_sidecar, switch(text)),
     },
     Setting {
@@ -267,15 +267,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &["proxy-await"],
         form: "`enabled` or `disabled`",
         default: "`enabled`",
-        meaning: "whether the next container starts only when the sidecar is ready",
+        meaning: "Whether the next container waits to start until the sidecar is ready.",
         read: |settings, text| put(&mut settings.awaited, switch(text)),
     },
     Setting {
         name: "shutdown-grace-period",
         linkerd: &["shutdown-grace-period"],
-        form: "a duration up to `1h`",
+        form: "duration, up to `1h`",
         default: "`30s`",
-        meaning: "how long the sidecar lets connections go on when it is told to end; the pod's own grace period must leave room for it",
+        meaning: "How long the sidecar drains open connections on shutdown. The pod's termination grace period must be long enough for this.",
         read: |settings, text| {
             let span = span(text, DRAIN_LIMIT)?;
             let text = format!("{}s", span.as_secs());
@@ -287,8 +287,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "proxy-wait-before-exit-seconds",
         linkerd: &["proxy-wait-before-exit-seconds"],
         form: "seconds, up to 3600",
-        default: "as long as the application",
-        meaning: "how long a sidecar among the other containers stays as it is when the pod ends, while they still make calls. The pod's grace period is so much longer; one of 0 leaves no such time. A native sidecar ends after the others by itself",
+        default: "same delay as the application",
+        meaning: "How long a non-native sidecar keeps running after pod termination begins, so that other containers can still make requests. The pod's grace period is extended by this time. Has no effect if the grace period is 0, or on native sidecars, which always stop last.",
         read: |settings, text| put(&mut settings.wait_before_exit, seconds(text)),
     },
     Setting {
@@ -296,7 +296,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &[],
         form: "seconds, up to 3600",
         default: "6",
-        meaning: "how long the application's containers are not told that the pod ends, while its callers are. The pod's grace period is so much longer. One with a `preStop` of its own has no such pause, nor has a pod whose grace period is 0",
+        meaning: "How long to delay the stop signal to application containers while clients learn that the pod is terminating. The pod's grace period is extended by this time. Has no effect on containers with their own `preStop` hook, or if the grace period is 0.",
         read: |settings, text| put(&mut settings.stop_delay, seconds(text)),
     },
     Setting {
@@ -304,7 +304,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &["proxy-log-level"],
         form: "`info`, or directives like `info,maille_proxy::xds=debug`",
         default: "`info`",
-        meaning: "what the sidecar logs",
+        meaning: "The sidecar's log level.",
         read: |settings, text| {
             check_level(text).map_err(|refusal| refusal.to_string())?;
             settings.proxy.insert("log", json!(text));
@@ -316,7 +316,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &["proxy-log-format"],
         form: "`text` or `json`",
         default: "`text`",
-        meaning: "how its log lines look (Linkerd's `plain` is `text`)",
+        meaning: "The sidecar's log format. Linkerd's `plain` is accepted as `text`.",
         read: |settings, text| {
             let text = if text == "plain" { "text" } else { text };
             let format = one_of(text, &["text", "json"])?;
@@ -329,7 +329,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &["access-log"],
         form: "`none`, `apache` or `json`",
         default: "`accessLog` of `MeshSettings`",
-        meaning: "what the sidecar writes to its standard output of each request and each opaque connection that comes in (`docs/access-log.md`)",
+        meaning: "The access log format. The sidecar logs each inbound request and opaque connection to standard output (`docs/reference/access-log.md`).",
         read: |settings, text| {
             put(
                 &mut settings.access_log,
@@ -342,7 +342,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         linkerd: &[],
         form: "`allow` or `deny`",
         default: "`allow`",
-        meaning: "whether destinations that the mesh does not know are called",
+        meaning: "Whether the pod may connect to destinations that are unknown to the mesh.",
         read: |settings, text| {
             let egress = one_of(text, &["allow", "deny"])?;
             settings.proxy.insert("egress", json!(egress));
@@ -355,7 +355,7 @@ pub(super) const SETTINGS: &[Setting] = &[
 pub(super) const ABSENT: &[Absent] = &[
     Absent {
         linkerd: &["proxy-image", "proxy-version"],
-        why: "it names Linkerd's proxy; `proxy-image` is ours, with its tag",
+        why: "it refers to Linkerd's proxy; use `config.maille.dev/proxy-image`, including the tag",
     },
     Absent {
         linkerd: &[
@@ -364,7 +364,7 @@ pub(super) const ABSENT: &[Absent] = &[
             "debug-image-pull-policy",
             "enable-debug-sidecar",
         ],
-        why: "`kubectl debug` brings any image into a running pod; nothing has to be restarted for it",
+        why: "use `kubectl debug`, which adds any image to a running pod without a restart",
     },
     Absent {
         linkerd: &[
@@ -373,79 +373,79 @@ pub(super) const ABSENT: &[Absent] = &[
             "admin-port",
             "control-port",
         ],
-        why: "the sidecar's ports are the same in every pod, so that network policies and scrapers can name them; a container that wants one of them is refused with its name",
+        why: "the sidecar's ports are fixed so that network policies and scrapers can rely on them; a pod whose container uses one is rejected",
     },
     Absent {
         linkerd: &["pod-inbound-ports"],
-        why: "every port is redirected, and those that containers name are known",
+        why: "all ports are redirected, and declared container ports are discovered automatically",
     },
     Absent {
         linkerd: &["opaque-ports"],
-        why: "say `appProtocol: tcp` at the Service's port; servers that speak first are noticed without it",
+        why: "set `appProtocol: tcp` on the Service port; server-speaks-first protocols are also detected without it",
     },
     Absent {
         linkerd: &["proxy-cpu-ratio-limit"],
-        why: "`proxy-workers` says how many threads there are",
+        why: "set the number of threads with `proxy-workers`",
     },
     Absent {
         linkerd: &[
             "proxy-require-identity-inbound-ports",
             "default-inbound-policy",
         ],
-        why: "who may call is written in `AuthorizationPolicy` and in `mtls` of `MeshSettings`, by namespace, workload and port, and changes without a restart",
+        why: "use `AuthorizationPolicy` and `mtls` in `MeshSettings`, which apply by namespace, workload and port without a restart",
     },
     Absent {
         linkerd: &["proxy-admin-shutdown"],
-        why: "Jobs have a native sidecar, which ends with them; `POST /drain` at the administration's port is there for the others",
+        why: "Jobs get a native sidecar, which exits with them; other pods can send `POST /drain` to the admin port",
     },
     Absent {
         linkerd: &["close-wait-timeout"],
-        why: "it changes the kernel's connection tracking and needs a privileged container; dead connections are found by keep-alive",
+        why: "it changes kernel connection tracking and needs a privileged container; Maille detects dead connections with keep-alives",
     },
     Absent {
         linkerd: &[
             "proxy-outbound-connect-timeout",
             "proxy-inbound-connect-timeout",
         ],
-        why: "timeouts belong to what is called: `TrafficPolicy`",
+        why: "set timeouts per destination in a `TrafficPolicy`",
     },
     Absent {
         linkerd: &[
             "proxy-outbound-discovery-cache-unused-timeout",
             "proxy-inbound-discovery-cache-unused-timeout",
         ],
-        why: "what a sidecar knows it keeps: a destination that nobody has called for a while still works when no controller is there",
+        why: "the sidecar keeps its cached configuration, so idle destinations still work while no controller is reachable",
     },
     Absent {
         linkerd: &[
             "proxy-disable-outbound-protocol-detect-timeout",
             "proxy-disable-inbound-protocol-detect-timeout",
         ],
-        why: "no connection waits ten seconds for its protocol to be found",
+        why: "protocol detection never delays a connection for ten seconds",
     },
     Absent {
         linkerd: &["proxy-log-http-headers"],
-        why: "headers hold secrets; they are never logged",
+        why: "headers can contain secrets and are never logged",
     },
     Absent {
         linkerd: &["proxy-metrics-hostname-labels"],
-        why: "host names that callers choose would make series without end",
+        why: "client-chosen hostnames would create an unbounded number of time series",
     },
     Absent {
         linkerd: &["enable-external-profiles", "enable-gateway"],
-        why: "there are no service profiles, and an ingress is injected like any other pod",
+        why: "Maille has no service profiles, and an ingress is injected like any other pod",
     },
     Absent {
         linkerd: &["proxy-additional-env"],
-        why: "the sidecar reads nothing from its environment",
+        why: "the sidecar does not read environment variables",
     },
     Absent {
         linkerd: &["admission-webhooks"],
-        why: "the webhook hears only of namespaces and pods that ask for a sidecar",
+        why: "the webhook is called only for namespaces and pods that enable injection",
     },
     Absent {
         linkerd: &["resource.opentelemetry.io/*"],
-        why: "sidecars send no traces of their own, whose attributes these would be; `traceparent` stands in the access log",
+        why: "sidecars do not emit traces; the access log records `traceparent`",
     },
     Absent {
         linkerd: &[
@@ -454,11 +454,11 @@ pub(super) const ABSENT: &[Absent] = &[
             "balancer.linkerd.io/*",
             "balancer.alpha.linkerd.io/*",
         ],
-        why: "how a Service is called stands in its `TrafficPolicy` (`retries`, `timeout`, `balancer`, `ejection`), a route's own timeouts in the `HTTPRoute`",
+        why: "use the Service's `TrafficPolicy` (`retries`, `timeout`, `balancer`, `ejection`), or per-route timeouts in an `HTTPRoute`",
     },
     Absent {
         linkerd: &["mirror.linkerd.io/*", "multicluster.linkerd.io/*"],
-        why: "a mesh is one cluster and the hosts beside it: services of other clusters are not brought in",
+        why: "multi-cluster is not supported; a mesh spans one cluster and any hosts that join it",
     },
 ];
 
@@ -482,14 +482,14 @@ pub(super) fn why_not(annotation: &str) -> Option<&'static str> {
     let is_named = |one: &&str| name == Some(one) || *one == all;
     let absent = ABSENT.iter().find(|one| one.linkerd.iter().any(is_named));
     let why = absent.map(|one| one.why);
-    why.or(name.map(|_| "it is not known"))
+    why.or(name.map(|_| "unknown annotation"))
 }
 
 /// What to say of a name that is none of ours.
 pub(super) fn unknown(name: &str) -> String {
     if let Some(absent) = ABSENT.iter().find(|one| one.linkerd.contains(&name)) {
-        return format!("there is no such setting: {}", absent.why);
+        return format!("unknown setting: {}", absent.why);
     }
     let names: Vec<&str> = SETTINGS.iter().map(|one| one.name).collect();
-    format!("there is no such setting; there are {}", names.join(", "))
+    format!("unknown setting; valid settings: {}", names.join(", "))
 }

@@ -28,7 +28,7 @@ fn every_setting_of_linkerds_has_a_counterpart_or_a_reason() {
         all.extend(names.map(|name| format!("{prefix}/{name}")));
     }
     for annotation in all {
-        let reason = why_not(&annotation).filter(|why| *why != "it is not known");
+        let reason = why_not(&annotation).filter(|why| *why != "unknown annotation");
         let answered = of_linkerd(&annotation).is_some() || reason.is_some();
         assert!(answered, "{annotation}");
     }
@@ -50,20 +50,58 @@ fn values_are_taken_or_refused_with_what_would_be_right() {
         values::networks("10.0.0.0/8, fd00::1"),
         Ok("10.0.0.0/8,fd00::1/128"),
     );
-    check(values::networks("10"), Err("no network"));
+    check(values::networks("10"), Err("not a CIDR"));
     for quantity in ["100m", "64Mi", "0.5", "1e3", "2E", "1E2", "10k"] {
         check(values::quantity(quantity), Ok(quantity));
     }
     for quantity in ["", "m", "64MB", "-1", "1 Gi", "1e", "ten"] {
-        check(values::quantity(quantity), Err("no quantity"));
+        check(values::quantity(quantity), Err("not a quantity"));
     }
 }
 
-/// What stands in `docs/injection.md`: made of the table.
+const HEAD: &str = "\
+<!-- Generated from controller/src/admission/settings/table.rs. Do not edit; run the tests with UPDATE_DOCS=1. -->
+
+# Annotation reference
+
+These annotations control [sidecar injection](../guides/sidecar-injection.md) on Kubernetes. Set
+them on a pod (in a workload, on its pod template), or on a namespace to cover all of its pods. They
+are read when a pod is created, so restart existing pods after a change.
+
+## Enabling injection
+
+| Annotation | Value | Description |
+|---|---|---|
+| `maille.dev/inject` | `enabled` or `disabled` | Whether the pod gets a sidecar. Also accepted as a label. |
+| `maille.dev/sidecar` | `native` or `envoy` | The proxy to inject: Maille's own (the default) or Envoy. |
+
+## Sidecar settings
+
+Each setting is an annotation named `config.maille.dev/<name>`. A pod's annotation overrides its
+namespace's. Both override the Helm value `injector.defaults`, which takes the names without the
+prefix. A pod with an unknown setting or an invalid value is rejected.
+
+A default named `injection.*` is a field of the
+[controller configuration](controller-configuration.md), which the Helm chart writes.
+
+| Name | Value | Default | Description | Linkerd equivalent |
+|---|---|---|---|---|
+";
+
+const LINKERD: &str = "
+## Linkerd annotations
+
+With the Helm value `injector.linkerdCompat: true`, Maille also reads `linkerd.io/inject` and the
+`config.linkerd.io/*` equivalents listed above. If a pod or namespace has both forms, Maille's
+annotation takes precedence. The annotations below have no equivalent, and cause a warning.
+
+| Linkerd annotation | Reason or alternative |
+|---|---|
+";
+
+/// Generates `docs/reference/annotations.md`.
 fn page() -> String {
-    let mut page = String::from(
-        "| `config.maille.dev/` | value | without it | meaning | Linkerd's |\n|---|---|---|---|---|\n",
-    );
+    let mut page = String::from(HEAD);
     let listed = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| format!(" `{name}`")).collect();
         names.join(",")
@@ -71,9 +109,13 @@ fn page() -> String {
     for setting in SETTINGS {
         let (name, form, default) = (setting.name, setting.form, setting.default);
         // A terminal shows the same text, without links.
-        let log = "`docs/access-log.md`";
-        let linked = format!("[{log}](access-log.md)");
-        let meaning = setting.meaning.replace(log, &linked);
+        let meaning = setting
+            .meaning
+            .replace(
+                "`docs/reference/access-log.md`",
+                "see [Access log](access-log.md)",
+            )
+            .replace("`docs/guides/cni.md`", "see [CNI plugin](../guides/cni.md)");
         let theirs = listed(setting.linkerd);
         writeln!(
             page,
@@ -81,7 +123,7 @@ fn page() -> String {
         )
         .unwrap();
     }
-    page.push_str("\n| Linkerd's | why there is none |\n|---|---|\n");
+    page.push_str(LINKERD);
     for absent in ABSENT {
         writeln!(page, "|{} | {} |", listed(absent.linkerd), absent.why).unwrap();
     }
@@ -90,11 +132,16 @@ fn page() -> String {
 
 #[test]
 fn the_page_says_what_the_table_says() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/injection.md");
-    let text = std::fs::read_to_string(path).unwrap();
-    let page = page();
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/annotations.md"
+    );
+    let generated = page();
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &generated).unwrap();
+    }
     assert!(
-        text.contains(&page),
-        "put this into docs/injection.md:\n{page}"
+        generated == std::fs::read_to_string(path).unwrap_or_default(),
+        "docs/reference/annotations.md is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
     );
 }

@@ -10,7 +10,9 @@ pub(super) fn switch(text: &str) -> Result<bool, String> {
     match text {
         "enabled" | "true" => Ok(true),
         "disabled" | "false" => Ok(false),
-        _ => Err(format!("`{text}` is neither `enabled` nor `disabled`")),
+        _ => Err(format!(
+            "`{text}` is not valid; use `enabled` or `disabled`"
+        )),
     }
 }
 
@@ -19,13 +21,16 @@ pub(super) fn one_of(text: &str, words: &[&str]) -> Result<String, String> {
     if words.contains(&text) {
         return Ok(text.to_owned());
     }
-    Err(format!("`{text}` is none of {}", words.join(", ")))
+    Err(format!(
+        "`{text}` is not valid; use one of {}",
+        words.join(", ")
+    ))
 }
 
 /// An image's name: no spaces, not empty. What it names only the node can tell.
 pub(super) fn image(text: &str) -> Result<String, String> {
     if text.is_empty() || text.contains(char::is_whitespace) {
-        return Err(format!("`{text}` is no image"));
+        return Err(format!("`{text}` is not a valid image reference"));
     }
     Ok(text.to_owned())
 }
@@ -34,7 +39,7 @@ pub(super) fn image(text: &str) -> Result<String, String> {
 pub(super) fn id(text: &str) -> Result<u32, String> {
     match text.parse() {
         Ok(id @ 1..=2_147_483_647) => Ok(id),
-        _ => Err(format!("`{text}` is no id from 1 to 2147483647")),
+        _ => Err(format!("`{text}` is not an ID from 1 to 2147483647")),
     }
 }
 
@@ -43,7 +48,7 @@ pub(super) fn seconds(text: &str) -> Result<u32, String> {
     const LIMIT: u32 = 3_600;
     match text.parse() {
         Ok(seconds @ 0..=LIMIT) => Ok(seconds),
-        _ => Err(format!("`{text}` is no number from 0 to {LIMIT}")),
+        _ => Err(format!("`{text}` is not a number from 0 to {LIMIT}")),
     }
 }
 
@@ -66,7 +71,7 @@ pub(super) fn networks(text: &str) -> Result<String, String> {
     listed(text, |one| {
         let address = || one.parse().map(|ip: std::net::IpAddr| IpNet::from(ip));
         let network = one.parse::<IpNet>().or_else(|_| address());
-        let network = network.map_err(|_| format!("`{one}` is no network like 10.0.0.0/8"))?;
+        let network = network.map_err(|_| format!("`{one}` is not a CIDR such as 10.0.0.0/8"))?;
         Ok(network.to_string())
     })
 }
@@ -81,7 +86,7 @@ fn listed(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<S
 pub(super) fn quantity(text: &str) -> Result<String, String> {
     match amount(text) {
         Some(_) => Ok(text.to_owned()),
-        None => Err(format!("`{text}` is no quantity like 100m or 64Mi")),
+        None => Err(format!("`{text}` is not a quantity such as 100m or 64Mi")),
     }
 }
 
@@ -112,9 +117,12 @@ fn factor(suffix: &str) -> Option<f64> {
 pub(super) fn span(text: &str, most: Duration) -> Result<Duration, String> {
     let span = text.parse::<SignedDuration>().ok();
     let span = span.and_then(|span| Duration::try_from(span).ok());
-    let span = span.ok_or_else(|| format!("`{text}` is no duration like 30s"))?;
+    let span = span.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
     if span > most {
-        return Err(format!("`{text}` is more than {} s", most.as_secs()));
+        return Err(format!(
+            "`{text}` exceeds the maximum of {}s",
+            most.as_secs()
+        ));
     }
     Ok(span)
 }
