@@ -8,7 +8,7 @@ use prost::Message;
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The bytes end too early.
-    #[error("{what} is cut short: {have} bytes of {need}")]
+    #[error("{what} is truncated: found {have} of {need} bytes")]
     Short {
         /// What was read.
         what: &'static str,
@@ -19,7 +19,7 @@ pub enum DecodeError {
     },
     /// A number that this binary does not know.
     #[error(
-        "{what} {number} is unknown to this version of maille-controller; install one at least as new as the cluster's newest"
+        "{what} {number} is unknown to this version of maille-controller; upgrade to the newest version running in the cluster, or later"
     )]
     Unknown {
         /// What was read.
@@ -29,7 +29,7 @@ pub enum DecodeError {
     },
     /// Fields that this binary does not know. Without them it would agree on something else than the others.
     #[error(
-        "{0} has fields that are unknown to this version of maille-controller; install one at least as new as the cluster's newest"
+        "{0} has fields that are unknown to this version of maille-controller; upgrade to the newest version running in the cluster, or later"
     )]
     Fields(&'static str),
     /// Bytes that are not what they should be.
@@ -44,7 +44,7 @@ pub enum DecodeError {
     #[error("the snapshot is inconsistent: {0}")]
     Inconsistent(String),
     /// The source of the bytes failed.
-    #[error("the bytes cannot be read")]
+    #[error("the data cannot be read")]
     Read(#[from] std::io::Error),
 }
 

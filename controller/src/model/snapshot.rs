@@ -122,9 +122,9 @@ impl State {
         loop {
             let (table, payload) = read_row(&mut reader)?;
             if table == table::END {
-                let end: EndRow = message(payload, "the snapshot's end")?;
+                let end: EndRow = message(payload, "the snapshot trailer")?;
                 if end.rows != rows {
-                    let message = format!("it should have {} rows, and has {rows}", end.rows);
+                    let message = format!("expected {} rows, found {rows}", end.rows);
                     return Err(DecodeError::Inconsistent(message));
                 }
                 break;
@@ -134,7 +134,7 @@ impl State {
         }
         if reader.read(&mut [0])? != 0 {
             return Err(DecodeError::Inconsistent(
-                "there are bytes after its end".to_owned(),
+                "unexpected data after the trailer".to_owned(),
             ));
         }
         Ok(state)
@@ -151,11 +151,11 @@ impl State {
                 Ok(())
             }
             table::RESTING_VIP => {
-                let row: RestingVipRow = message(payload, "a resting address")?;
+                let row: RestingVipRow = message(payload, "a released virtual IP")?;
                 let address = row
                     .address
                     .parse()
-                    .map_err(|error| DecodeError::malformed("a resting address", error))?;
+                    .map_err(|error| DecodeError::malformed("a released virtual IP", error))?;
                 self.vip_pool.rest(address, row.released);
                 Ok(())
             }
@@ -182,9 +182,9 @@ impl State {
                 self.members.insert(member.id, Arc::new(member));
                 Ok(())
             }
-            table::CLIENT => self.load_client(message(payload, "a writer")?),
+            table::CLIENT => self.load_client(message(payload, "a client session")?),
             table::OBSERVED => {
-                let row: ObservedRow = message(payload, "what was observed")?;
+                let row: ObservedRow = message(payload, "the observed Kubernetes state")?;
                 known::<Kind>(row.key.kind, "kind")?;
                 self.observed.insert(row.key, row.source);
                 Ok(())

@@ -64,17 +64,17 @@ impl Token {
 pub enum UnfitToken {
     /// Not known, or not with this secret.
     #[error(
-        "the join token {0} is not known here: it was revoked, was forgotten a day after its end, or is another mesh's. Make a new one with `maille token create`"
+        "unknown join token {0}: it was revoked, expired more than a day ago, or belongs to another mesh; create a new one with `maille token create`"
     )]
     Unknown(String),
     /// Made for something else.
     #[error(
-        "the join token {0} is for a controller, not for a workload; make one with `maille token create` for the workload's service account"
+        "the join token {0} is for a controller, not for a workload; create one for the workload's service account with `maille token create`"
     )]
     NotWorkload(String),
     /// Made for something else.
     #[error(
-        "the join token {0} is for a workload, not for a controller; make one with `maille token create --controller`"
+        "the join token {0} is for a workload, not for a controller; create one with `maille token create --controller`"
     )]
     NotController(String),
 }

@@ -88,7 +88,7 @@ fn accepted(fault: Option<&RouteFault>, refused: &[(usize, String)], rules: usiz
             Condition::bad(kind, reason, fault.message.clone())
         }
         None if !refused.is_empty() && refused.len() == rules => {
-            let message = format!("{}; what it matches ends with an error", listed(refused));
+            let message = format!("{}; matching requests fail with an error", listed(refused));
             Condition::bad(kind, "UnsupportedValue", message)
         }
         None => Condition::good(kind),
@@ -123,7 +123,7 @@ fn partially_invalid(refused: &[(usize, String)]) -> Condition {
         holds: true,
         reason: "UnsupportedValue",
         message: format!(
-            "Dropped Rule: {}; what it matches ends with an error",
+            "Dropped Rule: {}; matching requests fail with an error",
             listed(refused)
         ),
     }
