@@ -352,10 +352,10 @@ mod tests {
             assert_eq!(failure.to_string(), format!("x: {}", status.message()));
         };
         check(Status::not_found(
-            "there is no token t1; `maille token list` shows those that are there",
+            "there is no token t1; list tokens with `maille token list`",
         ));
         check(Status::resource_exhausted(
-            "one write may touch 10000 objects, not 10001; write them in parts",
+            "one write can change at most 10000 objects, found 10001; apply them in batches",
         ));
     }
 

@@ -103,7 +103,7 @@ impl State {
             return Some(client.applied.clone());
         }
         let message = format!(
-            "this writer's write {} was applied before and its answer is forgotten, since write {} came after it",
+            "write {} from this client was already applied, and its result is no longer available because write {} followed it",
             proposal.sequence, client.sequence
         );
         Some(Applied::refused(

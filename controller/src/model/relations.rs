@@ -81,7 +81,7 @@ impl Problems<'_> {
             && wanted != proved
         {
             let message = format!(
-                "the sidecar that registered as {} has the service account `{proved}`; withdraw it first, or write `{proved}`",
+                "the sidecar that registered as {} has the service account `{proved}`; withdraw it first, or use `{proved}`",
                 key.name
             );
             self.add(key, "spec.serviceAccount", message);
@@ -190,7 +190,7 @@ fn lookup<'a>(
         let nearest = std::mem::take(hints).then(|| nearest_service(mesh, &reference.service));
         let hint = nearest
             .flatten()
-            .map(|name| format!(" (there is {name})"))
+            .map(|name| format!(" (did you mean {name}?)"))
             .unwrap_or_default();
         let message = format!(
             "Service {} does not exist{hint}; apply it first, or in the same apply",

@@ -54,10 +54,10 @@ impl Revocation {
             false => self.spiffe_id.clone(),
         };
         format!(
-            "{what} was revoked: {}. `maille ca revoked` shows it; a workload that is to go on needs {}",
+            "{what} was revoked: {}. See `maille ca revoked`; to keep running, the workload needs {}",
             self.reason,
             match self.is_certificate() {
-                true => "another certificate, by a new join token",
+                true => "a new certificate, obtained with a new join token",
                 false => "`maille ca unrevoke`, or another identity",
             }
         )

@@ -11,13 +11,13 @@ use crate::model::{
 impl State {
     pub(super) fn initialize(&mut self, command: &Initialize) -> Result<Applied, Refusal> {
         if !self.cluster_id.is_empty() {
-            let message = format!("the cluster is initialized already, as {}", self.cluster_id);
+            let message = format!("the cluster is already initialized as {}", self.cluster_id);
             return Err(Refusal::new(RefusalCode::Conflict, message));
         }
         if command.cluster_id.is_empty() || command.trust_domain.is_empty() {
             return Err(Refusal::new(
                 RefusalCode::Invalid,
-                "a cluster needs an id and a trust domain",
+                "a cluster needs an ID and a trust domain",
             ));
         }
         self.cluster_id = command.cluster_id.as_str().into();
@@ -30,7 +30,7 @@ impl State {
     pub(super) fn set_trust(&mut self, command: &SetTrust) -> Result<Applied, Refusal> {
         if command.expected_revision != self.trust_revision {
             let message = format!(
-                "trust is at revision {}, not {}; read it again",
+                "the trust bundle is at revision {}, not {}; read it again and retry",
                 self.trust_revision, command.expected_revision
             );
             return Err(Refusal::new(RefusalCode::Conflict, message));
@@ -56,7 +56,7 @@ impl State {
         let active = roots.iter().filter(is_active).count();
         if roots.len() > ROOTS || active != 1 {
             let message = format!(
-                "a mesh has 1 to {ROOTS} roots, and one of them signs; these are {}, and {active} sign",
+                "a mesh needs 1 to {ROOTS} root CAs, exactly one of them active; found {}, with {active} active",
                 roots.len()
             );
             return Err(Refusal::new(RefusalCode::Invalid, message));
@@ -71,7 +71,7 @@ impl State {
             let left = good.filter(|record| record.leads_to(root)).count();
             if left > 0 {
                 let message = format!(
-                    "{left} certificates are still good that lead to a root that is to go; it goes after the last of them"
+                    "cannot remove a root CA until the certificates that chain to it have expired ({left} still valid)"
                 );
                 return Err(Refusal::new(RefusalCode::Conflict, message));
             }
@@ -83,7 +83,7 @@ impl State {
         if issuer.serial.is_empty() || issuer.certificate.is_empty() {
             return Err(Refusal::new(
                 RefusalCode::Invalid,
-                "an issuing certificate needs a serial and its DER",
+                "an issuing certificate needs a serial number and its DER encoding",
             ));
         }
         self.issuers
@@ -120,7 +120,7 @@ impl State {
             .is_some_and(|known| !known.directory.is_empty() && known.directory != member.directory)
         {
             let message = format!(
-                "member {} has another data directory; a new one joins under a new id",
+                "member {} has a different data directory; a new data directory must join under a new ID",
                 member.id
             );
             return Err(Refusal::new(RefusalCode::Conflict, message));
@@ -128,7 +128,7 @@ impl State {
         if known.is_none() && self.members.len() >= MEMBERS {
             return Err(Refusal::new(
                 RefusalCode::Exhausted,
-                format!("a cluster has at most {MEMBERS} members"),
+                format!("a cluster can have at most {MEMBERS} members"),
             ));
         }
         self.members.insert(member.id, Arc::new(member.clone()));
@@ -148,7 +148,7 @@ impl State {
     pub(super) fn set_level(&mut self, command: &SetLevel) -> Result<Applied, Refusal> {
         if command.level < self.mesh.level {
             let message = format!(
-                "the feature level is {} and never goes down",
+                "the feature level is {} and cannot be lowered",
                 self.mesh.level
             );
             return Err(Refusal::new(RefusalCode::Conflict, message));

@@ -89,7 +89,7 @@ impl State {
             (Some(wanted), proved) if proved != Some(wanted) => Err(Refusal::new(
                 RefusalCode::Conflict,
                 format!(
-                    "Workload {} has the service account `{wanted}`, and the sidecar proved {}; give it a token for `{wanted}`, or change the Workload",
+                    "Workload {} requires the service account `{wanted}`, but the sidecar authenticated as {}; give it a token for `{wanted}`, or change the Workload",
                     instance.name, instance.identity
                 ),
             )),
@@ -107,14 +107,14 @@ fn reports(instance: &Instance, generation: u64) -> bool {
 fn check_takeover(known: &Instance, new: &Instance) -> Result<(), Refusal> {
     if known.source.is_some() {
         let message = format!(
-            "{} is a pod of Kubernetes'; register under another workload name",
+            "{} is a Kubernetes pod; register under another workload name",
             new.name
         );
         return Err(Refusal::new(RefusalCode::Conflict, message));
     }
     if known.identity != new.identity {
         let message = format!(
-            "{} is registered by {}; withdraw that one, or register under another workload name",
+            "{} is already registered by {}; withdraw that registration, or register under another workload name",
             new.name, known.identity
         );
         return Err(Refusal::new(RefusalCode::Conflict, message));
@@ -152,19 +152,19 @@ pub(super) fn check_instance(instance: &Instance) -> Result<(), Refusal> {
     }
     if instance.ports.len() > INSTANCE_PORTS || instance.labels.len() > INSTANCE_LABELS {
         return invalid(format!(
-            "{name} may have {INSTANCE_PORTS} ports and {INSTANCE_LABELS} labels at most"
+            "{name} can have at most {INSTANCE_PORTS} ports and {INSTANCE_LABELS} labels"
         ));
     }
     let is_port = |port: u32| (1..=u32::from(u16::MAX)).contains(&port);
     if let Some(port) = instance.ports.iter().find(|port| !is_port(port.port)) {
         return invalid(format!(
-            "{name}: {} is not a port; ports go from 1 to 65535",
+            "{name}: {} is not a port; use 1 to 65535",
             port.port
         ));
     }
     if instance.mesh_port > u32::from(u16::MAX) {
         return invalid(format!(
-            "{name}: {} is not a port; ports go from 1 to 65535",
+            "{name}: {} is not a port; use 1 to 65535",
             instance.mesh_port
         ));
     }

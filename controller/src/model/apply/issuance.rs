@@ -25,7 +25,7 @@ impl State {
             })?;
             let root = &record.root_sha256;
             if !root.is_empty() && !signing.iter().any(|known| known[..] == root[..]) {
-                let message = "this controller signs with a root that is not in force; it takes the right one in a moment";
+                let message = "this controller's signing certificate is not from the active root CA; retry in a moment";
                 return Err(Refusal::new(RefusalCode::Conflict, message));
             }
             let revocation = next

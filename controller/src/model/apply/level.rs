@@ -13,7 +13,7 @@ impl State {
         let older = members.filter(|member| member.max_level < level);
         let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();
         let message = match older.is_empty() {
-            true => "every controller knows it by now; it is taken once all have for a minute"
+            true => "all controllers now support this; it is accepted one minute after the last one was upgraded"
                 .to_owned(),
             false => format!(
                 "not every controller knows it; upgrade {} first",
@@ -49,7 +49,8 @@ impl State {
         if problems.is_empty() {
             return Ok(());
         }
-        let message = "not every controller knows all that the objects say; nothing was written";
+        let message =
+            "the objects use features that not all controllers support; nothing was written";
         Err(Refusal {
             problems,
             ..Refusal::new(RefusalCode::Relations, message)

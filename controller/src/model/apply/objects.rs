@@ -102,7 +102,8 @@ impl State {
         };
         let (id, touched) = (rollout.id(), &written.touched);
         if let Some(key) = rollout.keys().find(|key| touched.contains(key)) {
-            let message = format!("{key} is part of the rollout {id}; finish or abort that first");
+            let message =
+                format!("{key} is part of rollout {id}; finish or abort the rollout first");
             return Err(Refusal::new(RefusalCode::Conflict, message));
         }
         let mut with = Rollout::clone(rollout);
@@ -110,7 +111,7 @@ impl State {
         let fits = fit(rollout.mesh(), with.mesh(), touched);
         fits.map_err(|refusal| Refusal {
             message: format!(
-                "the objects do not fit to the rollout {id}; nothing was written: finish or abort it first"
+                "the objects conflict with rollout {id}, so nothing was written; finish or abort the rollout first"
             ),
             ..refusal
         })
@@ -120,7 +121,7 @@ impl State {
 /// No virtual address is left.
 fn range_full(full: RangeFull) -> Refusal {
     let message = format!(
-        "MeshSettings {} has no free address left for all services; widen it, or wait until released addresses have rested",
+        "MeshSettings {} has too few free virtual IPs for all Services; widen the range, or wait until released addresses can be reused",
         full.0
     );
     Refusal::new(RefusalCode::Exhausted, message)
@@ -173,7 +174,7 @@ impl Write<'_> {
         let metadata = object.metadata();
         if Name::new(metadata.namespace.as_str(), metadata.name.as_str()) != put.key.name {
             let message = format!(
-                "{}: its text names {}/{}",
+                "{}: its metadata names {}/{}",
                 put.key, metadata.namespace, metadata.name
             );
             return Err(Refusal::new(RefusalCode::Invalid, message));
@@ -219,7 +220,7 @@ fn check_sizes(command: &WriteObjects) -> Result<(), Refusal> {
     let count = command.puts.len() + command.deletes.len();
     if count > OBJECTS_PER_WRITE {
         let message = format!(
-            "one write may touch {OBJECTS_PER_WRITE} objects, not {count}; write them in parts"
+            "one write can change at most {OBJECTS_PER_WRITE} objects, found {count}; apply them in batches"
         );
         return Err(Refusal::new(RefusalCode::Exhausted, message));
     }
@@ -229,7 +230,7 @@ fn check_sizes(command: &WriteObjects) -> Result<(), Refusal> {
         .find(|put| put.json.len() > OBJECT_BYTES)
     {
         let message = format!(
-            "{} has {} bytes; an object may have {OBJECT_BYTES}. Split it",
+            "{} is {} bytes, above the limit of {OBJECT_BYTES}; split it",
             put.key,
             put.json.len()
         );
@@ -245,7 +246,7 @@ fn check_sizes(command: &WriteObjects) -> Result<(), Refusal> {
         if !seen.insert(key) {
             return Err(Refusal::new(
                 RefusalCode::Invalid,
-                format!("{key} stands twice in one write; leave one out"),
+                format!("{key} appears twice in one write; remove one"),
             ));
         }
     }
@@ -263,9 +264,11 @@ fn check_expected(
         Some(expected) => {
             let message = match actual {
                 Some(actual) => {
-                    format!("{key} was changed at index {actual}, not {expected}; read it again")
+                    format!(
+                        "{key} was modified at index {actual}, expected {expected}; read it again and retry"
+                    )
                 }
-                None => format!("{key} does not exist, and was expected as of index {expected}"),
+                None => format!("{key} does not exist, but was expected at index {expected}"),
             };
             Err(Refusal::new(RefusalCode::Conflict, message))
         }

@@ -20,7 +20,7 @@ impl State {
     ) -> Result<Applied, Refusal> {
         if command.term < self.observed_term {
             let message = format!(
-                "a controller has observed Kubernetes in term {} since; term {} is over",
+                "a controller has already synced Kubernetes in term {}; term {} is stale",
                 self.observed_term, command.term
             );
             return Err(Refusal::new(RefusalCode::Superseded, message));
@@ -81,11 +81,11 @@ impl State {
             let (kind, Name { namespace, name }) = (key.kind(), &key.name);
             let message = match kind {
                 Kind::Service => format!(
-                    "the namespace `{namespace}` belongs to Kubernetes, and so does {kind} `{name}` in it; change it there, with kubectl"
+                    "the namespace `{namespace}` is managed by Kubernetes; change {kind} `{name}` with kubectl"
                 ),
-                Kind::MeshSettings => format!("{kind} `{name}` is written in Kubernetes; change it there, with kubectl"),
+                Kind::MeshSettings => format!("{kind} `{name}` is managed by Kubernetes; change it with kubectl"),
                 _ => format!(
-                    "each {kind} of the namespace `{namespace}` is written in Kubernetes; write `{name}` there too, with kubectl"
+                    "every {kind} in the namespace `{namespace}` is managed by Kubernetes; apply `{name}` with kubectl"
                 ),
             };
             Err(Refusal::new(RefusalCode::Conflict, message))

@@ -27,7 +27,7 @@ impl State {
             }
             None if self.mesh.revocations.len() >= REVOCATIONS => {
                 let message = format!(
-                    "there are {REVOCATIONS} revocations already; revoke an identity in the place of its many certificates, or take some back with `maille ca unrevoke`"
+                    "the limit of {REVOCATIONS} revocations is reached; revoke an identity instead of its individual certificates, or remove revocations with `maille ca unrevoke`"
                 );
                 return Err(Refusal::new(RefusalCode::Exhausted, message));
             }
@@ -55,14 +55,14 @@ impl State {
             false => wanted.subject.starts_with("spiffe://"),
         };
         if !whole || !wanted.spiffe_id.starts_with("spiffe://") {
-            return invalid("a revocation names a certificate by its SHA-256, with whose it is and its end, or a SPIFFE id".to_owned());
+            return invalid("a revocation needs either a SPIFFE ID, or a certificate's SHA-256 fingerprint, identity and expiry time".to_owned());
         }
         if wanted.ends_at != 0 && wanted.ends_at < self.time_seconds() {
-            return invalid(format!("{} has ended already", wanted.subject));
+            return invalid(format!("{} has already expired", wanted.subject));
         }
         if wanted.reason.trim().is_empty() || wanted.reason.len() > REASON_BYTES {
             return invalid(format!(
-                "a revocation needs a reason, of at most {REASON_BYTES} bytes"
+                "a revocation needs a reason of at most {REASON_BYTES} bytes"
             ));
         }
         Ok(())
@@ -81,7 +81,7 @@ impl State {
     pub(super) fn unrevoke(&mut self, command: &Unrevoke) -> Result<Applied, Refusal> {
         let Some(known) = self.mesh.revocations.remove(&command.subject) else {
             let message = format!(
-                "{} is not revoked; `maille ca revoked` shows what is",
+                "{} is not revoked; list revocations with `maille ca revoked`",
                 command.subject
             );
             return Err(Refusal::new(RefusalCode::NotFound, message));

@@ -17,7 +17,7 @@ impl State {
     ) -> Result<Applied, Refusal> {
         if let Some(under_way) = self.mesh.rollout() {
             return Err(conflict(format!(
-                "the rollout {} of {} is under way, at {} %; finish or abort it first",
+                "rollout {} by {} is in progress at {}%; finish or abort it first",
                 under_way.id(),
                 under_way.author(),
                 under_way.share()
@@ -34,7 +34,7 @@ impl State {
         }
         if written.touched.len() > STAGED_OBJECTS {
             let text = format!(
-                "a rollout may change {STAGED_OBJECTS} objects, not {}; roll them out in parts",
+                "a rollout can change at most {STAGED_OBJECTS} objects, found {}; roll them out in batches",
                 written.touched.len()
             );
             return Err(Refusal::new(RefusalCode::Exhausted, text));
@@ -47,7 +47,7 @@ impl State {
             .ok();
         // Who went without an address before is not in the way.
         if settled.vips != self.mesh.vips || settled.unaddressed() != self.mesh.unaddressed() {
-            let text = "it gives or takes virtual addresses, and those are everybody's at once; apply new and removed services, and MeshSettings' vipRange, without stages";
+            let text = "adding or removing a Service, or changing MeshSettings' vipRange, cannot be staged because virtual IPs change for all clients at once; apply it without `--staged`";
             return Err(Refusal::new(RefusalCode::Invalid, text));
         }
         let row = RolloutRow {
@@ -70,21 +70,21 @@ impl State {
             Some(rollout) if rollout.id() == command.id => Arc::clone(rollout),
             Some(other) => {
                 let text = format!(
-                    "the rollout {} is over; {} is under way",
+                    "rollout {} has ended; rollout {} is in progress",
                     command.id,
                     other.id()
                 );
                 return Err(Refusal::new(RefusalCode::NotFound, text));
             }
             None => {
-                let text = format!("there is no rollout {}: it is over", command.id);
+                let text = format!("rollout {} is not in progress", command.id);
                 return Err(Refusal::new(RefusalCode::NotFound, text));
             }
         };
         match command.step() {
             RolloutStep::Widen if command.through < rollout.through() => {
                 return Err(conflict(format!(
-                    "the rollout {} is at {} % already; it can be widened, finished or aborted",
+                    "rollout {} is already at {}%; it can only be widened, finished or aborted",
                     rollout.id(),
                     rollout.share()
                 )));

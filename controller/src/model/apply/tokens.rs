@@ -13,12 +13,12 @@ impl State {
         if self.tokens.contains_key(&token.id) {
             return Err(Refusal::new(
                 RefusalCode::Conflict,
-                format!("there is a token {} already", token.id),
+                format!("token {} already exists", token.id),
             ));
         }
         if self.tokens.len() >= TOKENS {
             let message = format!(
-                "there are {TOKENS} tokens already; revoke some, or wait until they expire"
+                "the limit of {TOKENS} tokens is reached; revoke some, or wait until they expire"
             );
             return Err(Refusal::new(RefusalCode::Exhausted, message));
         }
@@ -29,7 +29,7 @@ impl State {
             TokenPurpose::Unspecified => false,
         };
         if !whole || !grants || token.expires_at <= self.time_seconds() {
-            let message = "a token needs an id, a secret's SHA-256, a purpose with what that grants, and an end in the future";
+            let message = "a token needs an ID, the SHA-256 of its secret, a purpose with its grant, and an expiry time in the future";
             return Err(Refusal::new(RefusalCode::Invalid, message));
         }
         let token = Token {
@@ -62,20 +62,20 @@ impl State {
             .filter(|token| token.purpose() == purpose);
         let Some(token) = known.cloned() else {
             let message = format!(
-                "there is no such token {id}; it was revoked, or belongs to another cluster. Make a new one with `maille token create`"
+                "unknown token {id}: it was revoked, or belongs to another cluster; create a new one with `maille token create`"
             );
             return Err(Refusal::new(RefusalCode::NotFound, message));
         };
         if token.used_at != 0 {
             let message = format!(
-                "token {id} was used already, by {}; a token is good once. Make a new one with `maille token create`",
+                "token {id} was already used by {}, and tokens are single-use; create a new one with `maille token create`",
                 token.used_by
             );
             return Err(Refusal::new(RefusalCode::TokenUsed, message));
         }
         if token.expires_at <= self.time_seconds() {
             let message =
-                format!("token {id} has expired; make a new one with `maille token create`");
+                format!("token {id} has expired; create a new one with `maille token create`");
             return Err(Refusal::new(RefusalCode::TokenExpired, message));
         }
         // A clock that stands at 0 must not make a used token look unused.
@@ -92,7 +92,7 @@ impl State {
     pub(super) fn revoke_token(&mut self, command: &RevokeToken) -> Result<Applied, Refusal> {
         let Some(token) = self.tokens.remove(&command.id) else {
             let message = format!(
-                "there is no token {}; `maille token list` shows those that are there",
+                "there is no token {}; list tokens with `maille token list`",
                 command.id
             );
             return Err(Refusal::new(RefusalCode::NotFound, message));

@@ -93,7 +93,7 @@ fn silent(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> O
         fault: Fault::Protocol,
         path: format!("{}.port", reference.path),
         message: format!(
-            "Service {} declares this port as HTTP, and the route is about connections; name another port, or write an HTTPRoute",
+            "Service {} declares this port as HTTP, but the route forwards connections; choose another port, or use an HTTPRoute",
             reference.service
         ),
     })
@@ -102,10 +102,10 @@ fn silent(kind: Kind, reference: &Reference, service: &Object<ServiceSpec>) -> O
 fn why(refusal: BackendRefusal, reference: &Reference) -> String {
     match refusal {
         BackendRefusal::InvalidKind => {
-            "a backend of the mesh's is a Service of the core group; name one".to_owned()
+            "a backend must be a Service in the core API group".to_owned()
         }
         BackendRefusal::RefNotPermitted => format!(
-            "no ReferenceGrant in the namespace `{}` lets this route send others' requests to Service {}; write one there, or name a backend of the route's own namespace",
+            "no ReferenceGrant in the namespace `{}` allows this route to send other clients' requests to Service {}; create one there, or use a backend in the route's namespace",
             reference.service.namespace, reference.service
         ),
     }
@@ -169,7 +169,7 @@ fn conflict(
         fault: Fault::Conflict,
         path: reference.path.clone(),
         message: format!(
-            "{other} is attached to {what} too, and a port takes HTTPRoutes, GRPCRoutes, TLSRoutes or one TCPRoute; name other ports, or delete it first"
+            "{other} is already attached to {what}, and a port can have only HTTPRoutes, only GRPCRoutes, only TLSRoutes or one TCPRoute; choose other ports, or delete that route first"
         ),
     })
 }

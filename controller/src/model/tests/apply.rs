@@ -632,7 +632,7 @@ fn a_port_takes_routes_of_one_kind_from_each_namespace() {
         assert_eq!(refusal.problems[0].path, "spec.parentRefs[0]");
         let message = &refusal.problems[0].message;
         assert!(
-            message.contains("HTTPRoute default/whole is attached"),
+            message.contains("HTTPRoute default/whole is already attached"),
             "{message}"
         );
     }
@@ -686,9 +686,19 @@ fn a_port_takes_one_tcp_route_and_only_what_carries_connections() {
         .accepted()
         .unwrap();
     let second = written("TCPRoute", "two", "name: web, port: 82", 82);
-    check(&mut log, second, parent, "TCPRoute default/one is attached");
+    check(
+        &mut log,
+        second,
+        parent,
+        "TCPRoute default/one is already attached",
+    );
     let whole = written("HTTPRoute", "whole", web, 80);
-    check(&mut log, whole, parent, "TCPRoute default/one is attached");
+    check(
+        &mut log,
+        whole,
+        parent,
+        "TCPRoute default/one is already attached",
+    );
     let held = |port: u16| {
         let web = Name::new("default", "web");
         let held = log.state.mesh().routes_at(&web, port, "default");

@@ -118,7 +118,7 @@ fn what_kubernetes_says_is_not_staged() {
     let web = service("web").replace("{name: web}", "{name: web, namespace: shop}");
     let (code, text) = refused(log.run(stage(puts(&web), 9)));
     assert_eq!(code, RefusalCode::Conflict);
-    assert!(text.contains("belongs to Kubernetes"), "{text}");
+    assert!(text.contains("is managed by Kubernetes"), "{text}");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn what_concerns_everybody_at_once_is_not_staged() {
     log.put(&service("web"));
     let new = refused(log.run(stage(puts(&service("api")), 9)));
     assert_eq!(new.0, RefusalCode::Invalid);
-    assert!(new.1.contains("virtual addresses"), "{}", new.1);
+    assert!(new.1.contains("because virtual IPs change"), "{}", new.1);
     let delete = DeleteObject {
         key: ObjectKey::new(Kind::Service, Name::new("default", "web")),
         expected: None,
