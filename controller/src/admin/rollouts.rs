@@ -333,7 +333,7 @@ mod tests {
         };
         let plan = documents::puts(&[document]).expect("it can be read");
         let told = warnings(&plan, &Log::new().state).join("\n");
-        assert!(told.contains("finds no workload"), "{told}");
+        assert!(told.contains("selects no workloads"), "{told}");
     }
 
     #[test]

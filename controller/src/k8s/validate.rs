@@ -168,7 +168,7 @@ mod tests {
             Kind::AuthorizationPolicy,
             json!({}),
             &[],
-            &["spec: an Allow without rules"],
+            &["spec: an Allow policy without rules"],
         );
     }
 

@@ -489,7 +489,9 @@ pub(super) async fn change_membership(
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(error)) => error,
             Err(_) => {
-                return Err(AgreementError::Unknown("timed out waiting for a quorum".into()).into());
+                return Err(
+                    AgreementError::Unknown("timed out waiting for a quorum".into()).into(),
+                );
             }
         };
         let is_busy = matches!(

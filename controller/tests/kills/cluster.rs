@@ -22,7 +22,7 @@ pub const LIMIT: Duration = Duration::from_secs(60);
 /// Between two looks at what is awaited.
 pub const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// What a controller logs for each snapshot that it took from a peer.
-const INSTALLED: &str = "installed a peer's snapshot";
+const INSTALLED: &str = "installed a snapshot from a peer";
 /// Of a log, what stands in an error.
 const QUOTED_LINES: usize = 20;
 

@@ -216,7 +216,7 @@ async fn have_a_webhook(cluster: &Kubernetes) -> anyhow::Result<()> {
     for object in [service, webhooks, opening(443)] {
         cluster.apply(&object.to_string()).await?;
     }
-    plain_text(cluster, "shop/web (port 8080 of its pods, ").await?;
+    plain_text(cluster, "shop/web (pod port 8080, ").await?;
     cluster.apply(&opening(8080).to_string()).await?;
     plain_text(cluster, "").await
 }

@@ -165,7 +165,7 @@ fn without_any_privilege_pods_are_in_the_mesh_where_their_nodes_redirect() -> an
         ensure!(after == before, "it was {before}, and is {after}");
         let told = cluster.maille(&["check"]).await.err();
         let told = told.context("no node redirects")?.to_string();
-        ensure!(told.contains("no plugin is ready there"), "{told}");
+        ensure!(told.contains("the CNI plugin is not ready"), "{told}");
         let pods = ["-n", DESK, "delete", "pods", "--all"];
         cluster.kubectl(&pods).await?;
         cluster.rolled_out(DESK, "deployment/guest").await?;

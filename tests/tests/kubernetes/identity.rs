@@ -233,14 +233,20 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
             "another pod's name",
             &good,
             "shop/web-2",
-            "proves shop/web-1, not shop/web-2",
+            "belongs to shop/web-1, not shop/web-2",
         )
         .await?;
-        refused("no token", "nonsense", "shop/web-1", "refused").await?;
+        refused("no token", "nonsense", "shop/web-1", "rejected").await?;
         let foreign = token(&client, "vault", Some("web-1")).await?;
-        refused("another audience", &foreign, "shop/web-1", "refused").await?;
+        refused("another audience", &foreign, "shop/web-1", "rejected").await?;
         let loose = token(&client, "maille", None).await?;
-        refused("bound to no pod", &loose, "shop/web-1", "bound to no pod").await?;
+        refused(
+            "bound to no pod",
+            &loose,
+            "shop/web-1",
+            "not bound to a pod",
+        )
+        .await?;
         let pods: Api<Pod> = Api::namespaced(client.clone(), SHOP);
         let at_once = DeleteParams::default().grace_period(0);
         pods.delete("web-1", &at_once).await?;
@@ -248,12 +254,13 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         wait::until(
             "a deleted pod's token is refused",
             SETTLE_LIMIT,
-            async || refused("a deleted pod's", &good, "shop/web-1", "refused").await,
+            async || refused("a deleted pod's", &good, "shop/web-1", "rejected").await,
         )
         .await?;
         wait::patiently("refusals are on record", SETTLE_LIMIT, async || {
             let log = cluster.kubectl(&["-n", SYSTEM, "logs", FIRST]).await?;
-            let audited = |line: &&str| line.contains("audit") && line.contains("account's token");
+            let audited =
+                |line: &&str| line.contains("audit") && line.contains("service account token");
             let audited: Vec<&str> = log.lines().filter(audited).collect();
             // One at least for each of the above.
             ensure!(

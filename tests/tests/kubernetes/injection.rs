@@ -328,7 +328,7 @@ fn the_webhook_injects_by_a_namespaces_annotation_with_no_majority_of_controller
             try_out(&client, &refused).await
         });
         let refusal = answer.await?.err().context("it was accepted")?;
-        ensure!(refusal.contains("`root` is no id"), "{refusal}");
+        ensure!(refusal.contains("`root` is not an ID"), "{refusal}");
 
         let mut disabled = pod.clone();
         disabled["metadata"]["annotations"] = json!({"maille.dev/inject": "disabled"});

@@ -87,7 +87,7 @@ fn nothing_is_lost_with_controllers_that_go_for_good() -> anyhow::Result<()> {
     })
 }
 
-/// As `docs/recovery.md` has it.
+/// As `docs/guides/backup-and-restore.md` has it.
 #[test]
 fn the_mesh_goes_on_from_the_one_volume_that_is_left() -> anyhow::Result<()> {
     Kubernetes::beside(async |cluster| {

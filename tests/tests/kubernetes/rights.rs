@@ -125,7 +125,7 @@ fn who_may_view_a_namespace_sees_that_one_and_changes_nothing() -> anyhow::Resul
             let done = maille_as(cluster, "bob", "nobody", &["members"]).await?;
             let told = done
                 .err
-                .contains("the administrator of the Secret maille-admin");
+                .contains("the admin certificate in Secret maille-admin");
             ensure!(done.code == Some(0) && told, "{done:?}");
             anyhow::Ok(())
         })

@@ -435,7 +435,7 @@ fn an_api_server_that_is_away_takes_nothing_from_the_mesh() -> anyhow::Result<()
             ensure!(next != leader, "the others have not noticed yet");
             let watches = &controllers.controllers[next].process;
             let log = watches.as_ref().context("it runs")?.log();
-            let is_told = log.contains("does not let this kind be watched");
+            let is_told = log.contains("cannot watch this kind in Kubernetes");
             ensure!(is_told, "it has not said so");
             anyhow::Ok(())
         })

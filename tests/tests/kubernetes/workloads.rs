@@ -141,7 +141,7 @@ async fn make_classic(cluster: &Kubernetes) -> anyhow::Result<()> {
         &injected.to_string_lossy(),
     ];
     let done = cluster.on_node(Path::new("/bin/sh"), &arguments).await?;
-    let is_told = done.err.contains("does not end by itself");
+    let is_told = done.err.contains("will not terminate by itself");
     ensure!(done.code == Some(0) && is_told, "{}", done.err);
     let create = ["-n", NAMESPACE, "create", "-f", &injected.to_string_lossy()];
     cluster.kubectl(&create).await.map(drop)

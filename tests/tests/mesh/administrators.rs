@@ -84,7 +84,7 @@ async fn who_has_a_kubernetes_cluster_too_is_told_which_mesh_is_asked() -> anyho
     let unset = ["-uKUBECONFIG", "-uMAILLE_ADMIN", "-uMAILLE_SOCKET"];
     let all: Vec<&str> = unset.into_iter().chain([&*set, &*cli, "status"]).collect();
     let done = run(Path::new("env"), &all, LIMIT).await?;
-    refused(&done, "asking the mesh of")?;
+    refused(&done, "using the mesh configured in")?;
     refused(&done, "--context prod")
 }
 
@@ -103,11 +103,11 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
 
     refused(
         &by(&viewer, &["apply", "-f", file]).await?,
-        "has the role viewer; this takes editor",
+        "has the role viewer; this operation requires editor",
     )?;
     refused(
         &by(&other, &["apply", "-f", file]).await?,
-        "reaches other, not the namespace shop",
+        "has access to other, not to namespace shop",
     )?;
     let applied = by(&editor, &["apply", "-f", file]).await?;
     ensure!(applied.code == Some(0), "{applied:?}");
@@ -115,14 +115,14 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
     ensure!(seen.out.contains("app"), "{seen:?}");
     refused(
         &by(&editor, &["get", "services", "-A"]).await?,
-        "not all namespaces at once",
+        "not to all namespaces",
     )?;
     let token = ["token", "create", "--controller"];
-    refused(&by(&editor, &token).await?, "this takes admin")?;
+    refused(&by(&editor, &token).await?, "this operation requires admin")?;
     let backup = cluster.path().join("backup").to_string_lossy().into_owned();
     refused(
         &by(&viewer, &["snapshot", "save", &backup]).await?,
-        "this takes admin",
+        "this operation requires admin",
     )?;
 
     let vera = "spiffe://mesh.test/admin/vera";
@@ -150,17 +150,20 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
 
     let process = cluster.controllers[0].process.as_ref().context("it runs")?;
     for (who, words) in [
-        (vera, "this takes editor"),
+        (vera, "this operation requires editor"),
         (vera, "laptop stolen"),
-        ("spiffe://mesh.test/admin/otto", "not the namespace shop"),
-        ("spiffe://mesh.test/ns/shop/sa/stranger", "cannot be"),
+        ("spiffe://mesh.test/admin/otto", "not to namespace shop"),
+        (
+            "spiffe://mesh.test/ns/shop/sa/stranger",
+            "does not match the identity",
+        ),
         (
             "spiffe://mesh.test/ns/shop/sa/thief",
-            "nobody gets another's identity",
+            "which is another identity",
         ),
     ] {
         let on_record = |line: &str| {
-            line.contains("audit: refused") && line.contains(who) && line.contains(words)
+            line.contains("audit: denied a request") && line.contains(who) && line.contains(words)
         };
         wait::until("the refusal is on record", LIMIT, async || {
             wait::ensure(process.log().lines().any(on_record), process.tail())

@@ -76,7 +76,7 @@ async fn a_controller_that_is_cut_off_loses_its_clients_to_the_others() -> anyho
     let health = cluster.controllers[THIRD].address("health");
     wait::until("it is not ready", NOTICE_LIMIT, async || {
         let answer = client::get(health, "/ready").await?;
-        let is_known = answer.status == 503 && answer.body.contains("cut off");
+        let is_known = answer.status == 503 && answer.body.contains("partitioned");
         ensure!(is_known, "{}: {}", answer.status, answer.body);
         Ok::<_, anyhow::Error>(())
     })

@@ -53,7 +53,7 @@ async fn a_wait_ends_once_everybody_has_the_change_and_names_who_has_not(
     let done = apply(&mesh, &marked("first"), "30s").await?;
     let told = String::from_utf8_lossy(&done.stderr).into_owned();
     ensure!(
-        done.status.success() && told.contains("live at all"),
+        done.status.success() && told.contains("acknowledged by"),
         "{told}"
     );
     // It is live: no look before the next request could be too early.
@@ -107,7 +107,7 @@ async fn what_an_envoy_refuses_fails_the_wait_with_its_own_words() -> anyhow::Re
     let told = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(
         refused.status.code() == Some(1)
-            && told.contains("shop/caller refuses the change")
+            && told.contains("shop/caller rejected the change")
             && told.contains("program size"),
         "{told}"
     );
@@ -118,8 +118,8 @@ async fn what_an_envoy_refuses_fails_the_wait_with_its_own_words() -> anyhow::Re
         own["kind"] == ENVOY_AGENT && own["version"] != "" && text.contains(words)
     })
     .await?;
-    let named = "shop/caller (envoy) refused RDS shop/waited:80: ";
-    let told = [named, words, "mend the object"];
+    let named = "shop/caller (envoy) rejected RDS shop/waited:80: ";
+    let told = [named, words, "fix the object"];
     standing::found(&mesh.cluster, "proxies-accept ", &told).await?;
     // What it had stays in force there.
     let answer = ask(listen, "GET /").await?;

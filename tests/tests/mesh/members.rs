@@ -111,7 +111,7 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
     let other = cluster.join("c5").await?;
     let file = config["joinTokenFile"].as_str().context("a token file")?;
     std::fs::copy(file, cluster.path().join("c5.token"))?;
-    is_refused(&mut cluster, other, "was used already").await?;
+    is_refused(&mut cluster, other, "was already used").await?;
 
     // A workload's token opens nothing to a controller, and leaves nothing behind.
     let workload = cluster.token("shop", "web").await?;
@@ -202,7 +202,7 @@ async fn a_removal_that_would_cost_the_quorum_is_refused() -> anyhow::Result<()>
         answer.err().context("it was removed")
     })
     .await?;
-    ensure!(said.message().contains("which is no quorum"), "{said}");
+    ensure!(said.message().contains("would have no quorum"), "{said}");
     Ok(())
 }
 

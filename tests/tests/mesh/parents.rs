@@ -153,7 +153,7 @@ async fn a_route_of_the_clients_namespace_holds_for_its_clients_alone(
         .cli(&["get", "httproutes", "-n", DESK, "-o", "wide"])
         .await?;
     ensure!(
-        shown.out.contains("shop/web:80: Accepted, ResolvedRefs") && shown.out.contains("live"),
+        shown.out.contains("shop/web:80: Accepted, ResolvedRefs") && shown.out.contains("synced"),
         "{shown:?}"
     );
     // Without its own, the producer's holds for it too.
@@ -161,6 +161,6 @@ async fn a_route_of_the_clients_namespace_holds_for_its_clients_alone(
         .cluster
         .cli(&["delete", "httproute", "web", "-n", DESK, "--wait=20s"])
         .await?;
-    ensure!(gone.err.contains("live at all"), "{gone:?}");
+    ensure!(gone.err.contains("acknowledged by"), "{gone:?}");
     expect(desk, "/", 200, "producer").await
 }

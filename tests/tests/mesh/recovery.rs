@@ -90,7 +90,7 @@ async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
     cluster.agreed().await?;
     let before = cluster.status(0).await?;
 
-    refuses(&cluster, "is used by another process").await?;
+    refuses(&cluster, "is in use by another process").await?;
     cluster.kill(2).await?;
     cluster.kill(0).await?;
     refuses(&cluster, "c2 at ").await?;
@@ -105,7 +105,7 @@ async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
     );
     let done = recover(&cluster, &["--yes"]).await?;
     ensure!(
-        done.code == Some(0) && done.out.contains("Done"),
+        done.code == Some(0) && done.out.contains("Recovered:"),
         "{done:?}"
     );
 
@@ -122,7 +122,12 @@ async fn one_disk_of_three_carries_the_mesh_on() -> anyhow::Result<()> {
     identity::obtain(&cluster, NAMESPACE, "late").await?;
 
     // An old disk comes back.
-    is_refused(&mut cluster, 1, "recovered without this controller's disk").await?;
+    is_refused(
+        &mut cluster,
+        1,
+        "recovered without this controller's data directory",
+    )
+    .await?;
 
     for name in ["c4", "c5"] {
         let new = cluster.join(name).await?;

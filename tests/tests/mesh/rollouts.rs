@@ -189,12 +189,12 @@ async fn a_diff_names_the_clients_and_resources_that_are_pushed_afterwards() -> 
         ) && has("~ RouteConfiguration shop/rolled:80 (grpc) to shop/program")
             && has("-        value: new")
             && has("+        value: newer")
-            && has("8 clients would be sent 3 resources"),
+            && has("8 proxies would receive 3 resources"),
         "{text}"
     );
     let nothing = maille(&cluster, &["diff"], &marked("new")).await?;
     let text = String::from_utf8_lossy(&nothing.stdout).into_owned();
-    ensure!(text == "no client would be sent anything\n", "{text}");
+    ensure!(text == "no proxy would receive an update\n", "{text}");
     let wrong = maille(
         &cluster,
         &["diff"],
@@ -227,8 +227,8 @@ async fn what_a_client_refuses_ends_the_rollout_at_its_first_stage() -> anyhow::
     let told = String::from_utf8_lossy(&done.stderr).into_owned();
     ensure!(
         done.status.success()
-            && told.contains("at 10%: 1 of 10 clients")
-            && told.contains("at 50%: 5 of 10 clients"),
+            && told.contains("stage 10%: 1 of 10 affected proxies")
+            && told.contains("stage 50%: 5 of 10 affected proxies"),
         "{told}"
     );
     // Each once, whichever stage brought it.
@@ -239,9 +239,9 @@ async fn what_a_client_refuses_ends_the_rollout_at_its_first_stage() -> anyhow::
     let told = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(
         refused.status.code() == Some(1)
-            && told.contains("refuses the change: ")
+            && told.contains("rejected the change: ")
             && told.contains("this client refuses it")
-            && told.contains("was taken back"),
+            && told.contains("was rolled back"),
         "{told}"
     );
     // The one that refused it is sent what it had.
@@ -257,7 +257,7 @@ async fn what_a_client_refuses_ends_the_rollout_at_its_first_stage() -> anyhow::
     .await?;
     ensure!(bad == 1, "{bad} clients saw what was refused");
     let none = cluster.cli(&["rollout"]).await?;
-    ensure!(none.err.contains("no rollout is under way"), "{none:?}");
+    ensure!(none.err.contains("no rollout in progress"), "{none:?}");
     Ok(())
 }
 
@@ -275,7 +275,7 @@ async fn what_an_envoy_refuses_the_other_envoy_never_sees() -> anyhow::Result<()
     let told = String::from_utf8_lossy(&refused.stderr).into_owned();
     ensure!(
         refused.status.code() == Some(1)
-            && told.contains("at 10%: 1 of 2 clients")
+            && told.contains("stage 10%: 1 of 2 affected proxies")
             && told.contains("program size"),
         "{told}"
     );
@@ -339,12 +339,12 @@ async fn a_rollout_that_was_left_is_seen_and_is_finished_or_aborted_by_hand() ->
     );
 
     let aborted = cluster.cli(&["rollout", "abort", "--wait=20s"]).await?;
-    ensure!(aborted.err.contains("is taken back"), "{aborted:?}");
+    ensure!(aborted.err.contains("was rolled back"), "{aborted:?}");
     let (left, _) = seen(&fleet, "left");
     ensure!(left == 2, "{left} clients have seen it");
     stage("finished", writer()).await?;
     let finished = cluster.cli(&["rollout", "finish", "--wait=20s"]).await?;
-    ensure!(finished.err.contains("live at all"), "{finished:?}");
+    ensure!(finished.err.contains("acknowledged by"), "{finished:?}");
     let (all, sent) = seen(&fleet, "finished");
     ensure!((all, sent) == (4, 4), "{all} clients, {sent} resources");
     Ok(())

@@ -344,7 +344,7 @@ async fn a_sidecar_of_another_account_is_no_endpoint() -> anyhow::Result<()> {
     sidecar.restart().await?;
     let listen = mesh.services("http", &[("guarded", "guarded")]).await?[0];
     let process = sidecar.process.as_ref().context("it runs")?;
-    let refused = "has the service account `right`, and the sidecar proved";
+    let refused = "requires the service account `right`, but the sidecar authenticated as";
     wait::until("it is refused", Duration::from_secs(20), async || {
         let log = process.log();
         wait::ensure(log.contains(refused), log)

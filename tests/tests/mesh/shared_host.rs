@@ -352,7 +352,7 @@ fn two_workloads_of_a_host_are_two_members() {
         let log = process.log();
         let named = log
             .lines()
-            .filter(|line| line.contains("no workload names"));
+            .filter(|line| line.contains("belongs to no workload"));
         let named: Vec<_> = named.filter(|line| line.contains("61003")).collect();
         ensure!(named.len() == 1, "{named:?}");
         Ok(())
@@ -428,7 +428,7 @@ async fn a_used_up_token_of_one_workload_leaves_the_other() -> anyhow::Result<()
     )?;
     let mut host = Host::start(&mesh.cluster, |name| tokens.join(name)).await?;
     host.says(503, "a certificate of shop/api (").await?;
-    host.says(503, "refused the join token").await?;
+    host.says(503, "rejected the join token").await?;
     let listen = mesh.service("web", "web").await?;
     ensure!(ask(listen, "GET /").await?.status == 200);
     let status = host.page("/status").await?;
@@ -462,7 +462,7 @@ async fn an_agent_does_not_stand_beside_several() -> anyhow::Result<()> {
         arguments.push(file.clone());
         let ended = process::run(&program, &arguments, LIMIT).await?;
         ensure!(ended.code != Some(0), "{words}: {ended:?}");
-        let expected = "workloads: only a sidecar stands beside several";
+        let expected = "workloads: only a sidecar can serve several workloads";
         ensure!(ended.err.contains(expected), "{words}: {}", ended.err);
     }
     Ok(())

@@ -66,10 +66,7 @@ async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()
     mesh.service("one", "one").await?;
     let fine = mesh.cluster.cli(&["check"]).await?;
     // Every controller has told its time.
-    let clocks = format!(
-        "those of {} controllers agree",
-        mesh.cluster.controllers.len()
-    );
+    let clocks = format!("{} controller clock", mesh.cluster.controllers.len());
     ensure!(
         fine.code == Some(0) && fine.out.contains(&clocks),
         "{fine:?}"
@@ -94,7 +91,7 @@ async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()
     hangs_at(cluster, "AuthorizationPolicy", "shop/one").await?;
     if kind == Kind::Envoy {
         // Its agent, which goes on, keeps the connection; a native sidecar's is closed before the check calls it behind.
-        let named = ["shop/one (envoy)", "look at its process"];
+        let named = ["shop/one (envoy)", "check its process"];
         found(cluster, "proxies-current ", &named).await?;
     }
     running.signal(Signal::CONT)?;
@@ -116,7 +113,7 @@ async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()
                 line.starts_with("proxies-connected ")
                     && line.contains("FAILED")
                     && line.contains("shop/one")
-                    && line.contains("start it, or see in its log")
+                    && line.contains("start it, or check its log")
             }),
         "{check:?}"
     );
@@ -148,8 +145,8 @@ async fn who_refuses_is_named_with_its_words() -> anyhow::Result<()> {
         check.code == Some(1)
             && check
                 .out
-                .contains("shop/fleet-0 (maille-proxy) refused RDS")
-            && check.out.contains("mend the object"),
+                .contains("shop/fleet-0 (maille-proxy) rejected RDS")
+            && check.out.contains("fix the object"),
         "{check:?}"
     );
     Ok(())
@@ -183,7 +180,7 @@ pub(crate) async fn found(cluster: &Cluster, check: &str, words: &[&str]) -> any
 async fn hangs_at(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Result<()> {
     let arguments = ["get", kind, "-n", NAMESPACE, "-o", "wide"];
     let told = cluster.cli(&arguments).await?;
-    let behind = format!("behind: {node}");
+    let behind = format!("lagging: {node}");
     ensure!(told.out.contains(&behind), "{told:?}");
     Ok(())
 }
@@ -213,12 +210,7 @@ async fn a_grpc_program_that_is_behind_or_refuses_is_named() -> anyhow::Result<(
     until(&cluster, &node, "is behind", behind).await?;
     hangs_at(&cluster, "HTTPRoute", &node).await?;
     let named = format!("{node} (gRPC");
-    found(
-        &cluster,
-        "proxies-current ",
-        &[&named, "look at its process"],
-    )
-    .await?;
+    found(&cluster, "proxies-current ", &[&named, "check its process"]).await?;
     program.signal(Signal::CONT)?;
     let current = |own: &Value| is_program(own) && own["behindSeconds"] == 0;
     until(&cluster, &node, "is not behind any more", current).await?;
@@ -234,7 +226,7 @@ async fn a_grpc_program_that_is_behind_or_refuses_is_named() -> anyhow::Result<(
     found(
         &cluster,
         "proxies-accept ",
-        &[&named, "refused RDS", words, "mend the object"],
+        &[&named, "rejected RDS", words, "fix the object"],
     )
     .await?;
 
@@ -275,7 +267,10 @@ pub(crate) async fn whose_certificate_has_ended_is_named() -> anyhow::Result<()>
         let line = line.with_context(|| format!("{check:?}"))?;
         let named = sidecars.iter().all(|one| line.contains(&one.node()));
         ensure!(named && line.contains("FAILED"), "{line}");
-        ensure!(line.contains("give it a new join token"), "{line}");
+        ensure!(
+            line.contains("give the workload a new join token"),
+            "{line}"
+        );
         Ok::<_, anyhow::Error>(())
     })
     .await

@@ -53,7 +53,7 @@ async fn a_controller_refuses_what_is_not_its_own() -> anyhow::Result<()> {
     first.stop(0).await?;
     let mut second = Cluster::prepare(1, |_| ()).await?;
     copy(&first.controllers[0].data(), &second.controllers[0].data())?;
-    ends(&mut second, 0, &["belongs to cluster", "point dataDir to"]).await?;
+    ends(&mut second, 0, &["belongs to cluster", "set dataDir to"]).await?;
     // The first is as it was.
     first.start(0)?;
     first.ready().await?;
@@ -81,7 +81,7 @@ async fn two_controllers_with_one_name_are_refused() -> anyhow::Result<()> {
         let logs: Vec<String> = logs.map(process::Process::log).collect();
         let seen = logs
             .iter()
-            .any(|log| log.contains("waiting for 1 more controllers"));
+            .any(|log| log.contains("waiting for 1 more of the expected controllers"));
         ensure!(seen, "{}", logs.join("\n---\n"));
         Ok::<_, anyhow::Error>(())
     })
@@ -139,7 +139,7 @@ async fn a_damaged_log_is_refused_and_the_others_go_on() -> anyhow::Result<()> {
         ends(
             &mut cluster,
             victim,
-            &["damaged", &name, "controller token"],
+            &["corrupt", &name, "controller token"],
         )
         .await
         .with_context(|| format!("byte {at} of {last}"))?;

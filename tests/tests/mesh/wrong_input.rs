@@ -163,7 +163,7 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
     with_token("roots", &token.to_string(), &["root"]).await?;
 
     // Cut.
-    with_token("cut", "maille1.abc", &["cut or changed"]).await?;
+    with_token("cut", "maille1.abc", &["truncated or corrupted"]).await?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The packages on a machine with a systemd of its own, set up as `docs/hosts.md` says: who calls while the sidecar restarts waits, and the redirection
+//! The packages on a machine with a systemd of its own, set up as `docs/guides/install-hosts.md` says: who calls while the sidecar restarts waits, and the redirection
 //! outlives a firewall's.
 
 use std::fs::{self, File};

@@ -797,7 +797,7 @@ fn d9_a_resource_of_another_type_than_its_response_is_an_error() {
     check_rejected(bodiless, "no body");
     let mut unknown = response(&[]);
     unknown.type_url = "type.googleapis.com/envoy.Nope".into();
-    check_rejected(unknown, "not asked for");
+    check_rejected(unknown, "not requested");
 }
 
 #[test]

@@ -215,7 +215,7 @@ async fn a_dry_run_warns_as_the_write_will() {
     let text = service("web") + policy;
     let tried = bench.request(&text, "cli", 1, true).await.unwrap();
     let told = tried.warnings.join("\n");
-    assert!(told.contains("finds no workload"), "{told}");
+    assert!(told.contains("selects no workloads"), "{told}");
     let written = bench.request(&text, "cli", 1, false).await.unwrap();
     assert_eq!(written.warnings, tried.warnings);
 }
@@ -361,7 +361,7 @@ async fn get_finds_by_any_usual_name() {
     }
     let unknown = bench.get("pods", "").await.unwrap_err();
     assert!(
-        unknown.message().contains("there is no kind `pods`"),
+        unknown.message().contains("unknown kind `pods`"),
         "{unknown:?}"
     );
 }

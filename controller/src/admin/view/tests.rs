@@ -37,9 +37,9 @@ fn what_some_clients_do_otherwise_is_shown() {
     check(&log, Kind::TrafficPolicy, "/status/conditions", "");
     check(&log, Kind::HttpRoute, of_route, "");
     log.run(Command::Register(program)).accepted().unwrap();
-    let told = "spec.connectTimeout: `TrafficPolicy.connectTimeout`: left out";
+    let told = "spec.connectTimeout: `TrafficPolicy.connectTimeout`: ignored";
     check(&log, Kind::TrafficPolicy, "/status/conditions", told);
-    let told = "spec.rules[0].filters[0]: `URLRewrite`: refused";
+    let told = "spec.rules[0].filters[0]: `URLRewrite`: rejected";
     check(&log, Kind::HttpRoute, of_route, told);
 }
 

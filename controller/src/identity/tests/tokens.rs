@@ -24,7 +24,7 @@ async fn bad_tokens_are_refused_with_what_to_do() {
             secret: vec![1; 32],
             ..good.clone()
         },
-        "is not known here",
+        "unknown join token",
     )
     .await;
     refused(
@@ -32,7 +32,7 @@ async fn bad_tokens_are_refused_with_what_to_do() {
             id: "000000000000".to_owned(),
             ..good.clone()
         },
-        "is not known here",
+        "unknown join token",
     )
     .await;
     refused(

@@ -188,7 +188,7 @@ fn what_may_be_meant_is_said_of_the_first_missing_service_alone() {
         ],
     );
     let message = told["parents"][0]["conditions"][1]["message"].as_str();
-    assert_eq!(message.unwrap().matches("(there is ").count(), 1);
+    assert_eq!(message.unwrap().matches("(did you mean ").count(), 1);
 }
 
 #[test]

@@ -171,7 +171,7 @@ mod tests {
         let client = stub::client(|path, _| panic!("{path} is called"));
         let failure = keep(client, here.path(), requests.into_iter().collect()).await;
         let text = full_text(&failure.unwrap_err());
-        assert!(text.contains("there are no secrets"), "{text}");
+        assert!(text.contains("no secrets found"), "{text}");
     }
 
     #[tokio::test]

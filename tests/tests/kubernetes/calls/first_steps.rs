@@ -120,7 +120,7 @@ async fn close_to_guests(cluster: &Kubernetes) -> anyhow::Result<()> {
     };
     let refusal = cluster.apply_in(SHOP, only("web")).await.err();
     let refusal = refusal.context("nobody is called `web`")?.to_string();
-    let field = "spec.rules[0].from[0].identities[0]: `web` is not a SPIFFE id";
+    let field = "spec.rules[0].from[0].identities[0]: `web` is not a valid SPIFFE ID";
     ensure!(refusal.contains(field), "{refusal}");
 
     cluster.apply_in(SHOP, only(&identity(SHOP, "web"))).await?;

@@ -1,4 +1,4 @@
-//! Routes and policies as a program with gRPC's xDS keeps them: one case for each line of the table in `docs/grpc.md`.
+//! Routes and policies as a program with gRPC's xDS keeps them: one case for each line of the table in `docs/reference/client-support.md`.
 
 use std::time::Duration;
 

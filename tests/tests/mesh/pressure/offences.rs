@@ -57,8 +57,8 @@ pub(super) const ALL: [Offence; 12] = [
         "no protobuf",
         "garbled",
         malformed,
-        "InvalidArgument: not a discovery request",
-        Some("not a discovery request")
+        "InvalidArgument: invalid discovery request",
+        Some("invalid discovery request")
     ),
     offence!(
         "a message cut short",
@@ -79,7 +79,7 @@ pub(super) const ALL: [Offence; 12] = [
         "odd-types",
         unknown_types,
         "silence, and is served",
-        Some("asks for a type that is not served")
+        Some("ignoring a request for an unsupported resource type")
     ),
     offence!(
         "1,000 wrong nonces",
@@ -113,7 +113,7 @@ pub(super) const ALL: [Offence; 12] = [
         "names of a kilobyte",
         "long-names",
         long_names,
-        "InvalidArgument: a resource name has at most 1024 bytes",
+        "InvalidArgument: a resource name may have at most 1024 bytes",
         Some("at most 1024 bytes")
     ),
     offence!(
@@ -121,7 +121,7 @@ pub(super) const ALL: [Offence; 12] = [
         "stubborn",
         nacks,
         "one response a change",
-        Some("rejects what it was sent")
+        Some("client rejected a config update")
     ),
     offence!(
         "300 streams in a storm",

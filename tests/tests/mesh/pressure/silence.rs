@@ -39,7 +39,7 @@ async fn reads_nothing(site: &Site) -> anyhow::Result<()> {
     })
     .await?;
     eprintln!("reads nothing: closed after {:?}", begin.elapsed());
-    site.log_names("bench/silent", "nothing was answered for 60s")
+    site.log_names("bench/silent", "has not acknowledged any response for 60s")
         .await?;
     let health = site.cluster.controllers[0].address("health");
     let metrics = client::get(health, "/metrics").await?.body;
