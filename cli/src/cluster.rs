@@ -149,6 +149,11 @@ impl Cluster {
         })
     }
 
+    /// How long a call is retried.
+    pub fn timeout(&self) -> Duration {
+        self.patience
+    }
+
     /// The name under which this process numbers its writes: a write that is sent twice is applied once.
     pub fn writer(&self) -> &str {
         &self.writer

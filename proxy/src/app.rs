@@ -11,7 +11,7 @@ mod sidecar;
 mod trim;
 
 pub use join::JoinError;
-pub use ready::{NotReady, wait_until_ready};
+pub use ready::{NotReady, Registered, wait_until_ready};
 
 use crate::config::{Config, Hosted, Redirection};
 use crate::net::{self, Kept};

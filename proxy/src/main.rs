@@ -1,7 +1,7 @@
 //! `maille-proxy`: the sidecar, and the agent beside an Envoy or a gRPC program.
 
 use clap::{Args, Parser, Subcommand};
-use maille_proxy::app;
+use maille_proxy::app::{self, Registered};
 use maille_proxy::config::{self, Hosted, InvalidConfig};
 use maille_proxy::net::Kept;
 use std::fmt::{self, Display};
@@ -54,7 +54,9 @@ enum Command {
     CheckConfig(Settings),
     /// Wait until the local sidecar is ready.
     ///
-    /// On timeout, prints what the sidecar is still waiting for and exits with code 1.
+    /// On a host, also waits up to 5 seconds until the workload is registered as healthy, so that
+    /// callers can reach it. On timeout, prints what the sidecar is still waiting for and
+    /// exits with code 1.
     Await {
         /// How long to wait, for example 500ms, 5s or 2m.
         #[arg(long, value_name = "TIME", default_value = "2m", value_parser = config::duration)]
@@ -118,10 +120,17 @@ fn main() -> ExitCode {
             say(io::stdout(), hosted.resolved());
             ExitCode::SUCCESS
         }),
-        Command::Await { timeout, address } => {
-            let ready = app::wait_until_ready(address, timeout);
-            ready.map_or_else(|late| failed(late.into()), |()| ExitCode::SUCCESS)
-        }
+        Command::Await { timeout, address } => match app::wait_until_ready(address, timeout) {
+            Ok(Registered::Yes) => ExitCode::SUCCESS,
+            Ok(Registered::NotYet) => {
+                let warning = "maille-proxy: warning: the sidecar is ready, but its workload is \
+                               not registered as healthy yet; check that the application \
+                               listens and that a controller is reachable\n";
+                say(io::stderr(), warning);
+                ExitCode::SUCCESS
+            }
+            Err(late) => failed(late.into()),
+        },
         Command::Version => {
             let version = concat!("maille-proxy ", env!("CARGO_PKG_VERSION"), "\n");
             say(io::stdout(), version);

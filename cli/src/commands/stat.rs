@@ -1,6 +1,7 @@
 //! `maille stat`: what clients counted of their calls, by service or by client.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
@@ -13,6 +14,10 @@ use crate::printer::{Format, Printer, Rows, say};
 
 /// So many of those that report nothing are named.
 const NAMED: usize = 5;
+/// The default reporting interval, with a margin. A proxy that takes longer is not waited for.
+const REPORT_LIMIT: Duration = Duration::from_secs(12);
+/// The interval between queries while a report is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// For programs: what was counted, of each client apart.
 #[derive(Serialize)]
@@ -142,13 +147,17 @@ impl Sum {
 
 pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = request(args);
-    let answer = cluster
-        .call(async |mut client| Ok(client.loads(request.clone()).await?.into_inner()))
-        .await;
-    let answer = answer
-        .map_err(|status| Failure::from_status("cannot read traffic statistics", &status, &[]))?;
+    let started = Instant::now();
+    let mut answer = fetch(cluster, &request).await?;
     if printer.for_programs() {
         return printer.result(&for_programs(answer), Rows::default);
+    }
+    if is_report_due(&answer, Duration::ZERO) {
+        say("no traffic reported yet; waiting for the proxies' next load reports");
+    }
+    while is_report_due(&answer, started.elapsed()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        answer = fetch(cluster, &request).await?;
     }
     remarks(&answer).iter().for_each(|remark| say(remark));
     if answer.loads.is_empty() {
@@ -156,6 +165,23 @@ pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Out
     }
     let apart = printer.format() == Format::Wide;
     printer.result(&(), || table(args.what.end, apart, &answer.loads))
+}
+
+async fn fetch(cluster: &Cluster, request: &api::LoadsRequest) -> Outcome<api::LoadsResponse> {
+    cluster
+        .call(async |mut client| Ok(client.loads(request.clone()).await?.into_inner()))
+        .await
+        .map_err(|status| Failure::from_status("cannot read traffic statistics", &status, &[]))
+}
+
+/// Returns whether an empty result may only be early: some proxy has not reported in the time
+/// `waited` since the command started, and is expected to do so soon.
+fn is_report_due(answer: &api::LoadsResponse, waited: Duration) -> bool {
+    let is_due = |reporter: &api::Reporter| {
+        let age = Duration::from_millis(reporter.age_millis);
+        reporter.reports && (waited..REPORT_LIMIT).contains(&age)
+    };
+    answer.loads.is_empty() && answer.reporters.iter().any(is_due)
 }
 
 /// `<namespace>/<name>`, or a name of the namespace that is meant.

@@ -44,8 +44,11 @@ impl Tokens {
         };
         // A read, so that members and roots that were agreed on a moment ago stand in the token.
         let state = self.agreement.read().await?;
-        let (token, shown) = new_token(&state, &wanted)
-            .map_err(|refusal: TokenError| Status::invalid_argument(refusal.to_string()))?;
+        let (token, shown) = new_token(&state, &wanted).map_err(|error| match error {
+            // Clients retry `Unavailable` until their timeout.
+            TokenError::NoRoot => Status::unavailable(error.to_string()),
+            _ => Status::invalid_argument(error.to_string()),
+        })?;
         let (id, expires_at, spiffe_id) =
             (token.id.clone(), token.expires_at, token.spiffe_id.clone());
         // Not deduplicated by the caller's sequence: the secret is never stored, so a repeated call cannot be answered
@@ -96,5 +99,27 @@ impl Tokens {
         Ok(RevokeTokenResponse {
             index: applied.index,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+    use crate::agreement::alone::Alone;
+
+    #[tokio::test]
+    async fn a_cluster_without_a_root_is_unavailable_so_that_clients_retry() {
+        let request = CreateTokenRequest {
+            purpose: Purpose::Controller.into(),
+            ..CreateTokenRequest::default()
+        };
+        let author = Author::named("spiffe://mesh.local/admin/ann");
+        let outcome = Tokens::new(Alone::new()).create(&author, request).await;
+        assert_eq!(
+            outcome.err().map(|status| status.code()),
+            Some(Code::Unavailable)
+        );
     }
 }

@@ -53,6 +53,9 @@ pub enum TokenError {
          `maille token create`"
     )]
     Roots(String),
+    /// The cluster is still forming.
+    #[error("the cluster has no root CA yet; the leader creates it after the first election")]
+    NoRoot,
     /// What is asked for cannot be granted.
     #[error("{0}")]
     Request(String),
@@ -80,10 +83,7 @@ pub fn new_token(state: &State, wanted: &NewToken) -> Result<(Token, JoinToken),
         .map(|root| pki::fingerprint(&root.certificate))
         .collect();
     if roots.is_empty() {
-        return Err(TokenError::Request(
-            "cannot create a join token: the cluster has no root CA yet; retry in a second"
-                .to_owned(),
-        ));
+        return Err(TokenError::NoRoot);
     }
     let lifetime = match i64::from(wanted.lifetime_seconds) {
         0 => DEFAULT_LIFETIME,

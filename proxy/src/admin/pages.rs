@@ -25,7 +25,7 @@ pub enum Scope {
     Loopback,
     /// All of them, to look at: what changes something is for root and the process's own user.
     Host,
-    /// `/ready`, `/live`, `/metrics` and `/probe/…`.
+    /// `/ready`, `/registered`, `/live`, `/metrics` and `/probe/…`.
     Everywhere,
 }
 
@@ -34,6 +34,9 @@ pub enum Scope {
 pub struct Admin {
     /// What the process waits for.
     pub readiness: Readiness,
+    /// Pending until callers can be expected to know the workload's endpoints. Separate from
+    /// `readiness`, which must hold without a controller and before the application starts.
+    pub registration: Readiness,
     /// What is counted.
     pub metrics: Metrics,
     /// Who counts the traffic in place of this process.
@@ -99,6 +102,15 @@ fn json_page(value: &Value) -> Page {
     page(200, "application/json", format!("{value:#}\n").into())
 }
 
+fn readiness_page(readiness: &Readiness) -> Page {
+    let missing = readiness.missing();
+    if missing.is_empty() {
+        text(200, "ready\n")
+    } else {
+        text(503, format!("waiting for: {}\n", missing.join(", ")))
+    }
+}
+
 impl Admin {
     /// The answer to a request, which may take as long as a probe of the application.
     pub(super) async fn answer(&self, scope: Scope, head: &Parts, body: &[u8]) -> Page {
@@ -115,7 +127,8 @@ impl Admin {
         }
         let get = matches!(head.method, Method::GET | Method::HEAD);
         match (path, get) {
-            ("/ready", true) => return self.ready(),
+            ("/ready", true) => return readiness_page(&self.readiness),
+            ("/registered", true) => return readiness_page(&self.registration),
             ("/live", true) => return text(200, "live\n"),
             ("/metrics", true) => return self.metrics().await,
             _ => {}
@@ -123,7 +136,7 @@ impl Admin {
         if scope == Scope::Everywhere {
             return text(
                 404,
-                "not found; available paths: /ready, /live, /metrics and the configured probes\n",
+                "not found; available paths: /ready, /registered, /live, /metrics and the configured probes\n",
             );
         }
         if scope == Scope::Host && !get {
@@ -157,22 +170,14 @@ impl Admin {
                 true => text(200, "withdrawn; send a signal to stop this process\n"),
                 false => text(202, "withdrawing; repeat the request to check progress\n"),
             },
-            ("/ready" | "/live" | "/metrics" | "/config" | "/status" | "/settings", _)
-            | ("/certificates" | "/log-level" | "/drain" | "/withdraw", _) => {
+            ("/ready" | "/registered" | "/live" | "/metrics" | "/config" | "/status", _)
+            | ("/settings" | "/certificates" | "/log-level" | "/drain" | "/withdraw", _) => {
                 text(405, "method not allowed\n")
             }
             _ => text(
                 404,
-                "not found; available paths: /config, /status, /settings, /certificates, /metrics, /log-level (GET, PUT), /drain (POST), /withdraw (POST), /ready and /live\n",
+                "not found; available paths: /config, /status, /settings, /certificates, /metrics, /log-level (GET, PUT), /drain (POST), /withdraw (POST), /ready, /registered and /live\n",
             ),
-        }
-    }
-
-    fn ready(&self) -> Page {
-        let missing = self.readiness.missing();
-        match missing.is_empty() {
-            true => text(200, "ready\n"),
-            false => text(503, format!("waiting for: {}\n", missing.join(", "))),
         }
     }
 

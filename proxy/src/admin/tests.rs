@@ -40,6 +40,7 @@ async fn admin(world: &World) -> (Admin, crate::xds::tests::Life) {
     life.call().await;
     let admin = Admin {
         readiness: Readiness::default(),
+        registration: Readiness::default(),
         metrics: Metrics::new(),
         envoy: None,
         log: LOG.clone(),
@@ -60,6 +61,7 @@ async fn every_page_answers_where_it_should() {
     let (admin, _life) = admin(&world).await;
     let table = [
         ("GET", "/ready", 200, 200),
+        ("GET", "/registered", 200, 200),
         ("GET", "/live", 200, 200),
         ("GET", "/metrics", 200, 200),
         ("GET", "/config", 200, 404),

@@ -31,6 +31,8 @@ pub(super) struct Common {
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
     readiness: Readiness,
+    /// The state behind `/registered`.
+    pub(super) registration: Readiness,
     drain_request: DrainRequest,
     endings: Endings,
 }
@@ -55,6 +57,7 @@ impl Common {
             metrics,
             tasks,
             readiness,
+            registration: Readiness::default(),
             drain_request: DrainRequest::default(),
             endings,
         };
@@ -85,6 +88,7 @@ impl Common {
             metrics,
             tasks,
             readiness,
+            registration: Readiness::default(),
             drain_request: DrainRequest::default(),
             endings,
         };
@@ -105,6 +109,7 @@ impl Common {
         let own = self.config.workload.addresses.first().copied();
         let admin = Arc::new(Admin {
             readiness: self.readiness.clone(),
+            registration: self.registration.clone(),
             metrics: self.metrics.clone(),
             envoy: envoy.map(|address| Envoy::new(address, &self.metrics)),
             log,

@@ -1,19 +1,22 @@
-//! Waits for a sidecar that another process of the same host is. It asks again and again what costs the sidecar next to nothing, so that
-//! whoever starts after it starts at once.
+//! `maille-proxy await`: polls a sidecar on this host until it is ready and its workload is
+//! registered. Polling is cheap for the sidecar, and lets the next command start without delay.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-/// From one question to the next, at first and later: a fiftieth of what was waited already is not felt.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
-/// For one question. A sidecar that is there answers at once.
-const ASK_LIMIT: Duration = Duration::from_secs(1);
-/// More than it ever waits for.
-const ANSWER: u64 = 16 * 1_024;
+/// The shortest and the longest interval between polls. In between it is 2 % of the time waited.
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
+/// The timeout of one poll. A running sidecar responds immediately.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most bytes read of a response; real ones have a line or two.
+const MAX_RESPONSE: u64 = 16 * 1_024;
+/// The longest wait for the registration: enough for an application that starts together with the
+/// sidecar, and a bounded delay for one that starts only after `await` returns.
+const REGISTRATION_LIMIT: Duration = Duration::from_secs(5);
 
-/// The sidecar is not ready, and the time is up.
+/// The sidecar did not become ready in time.
 #[derive(Debug, thiserror::Error)]
 #[error("the sidecar at {address} is not ready after {limit:?}: {reason}")]
 pub struct NotReady {
@@ -22,42 +25,63 @@ pub struct NotReady {
     reason: String,
 }
 
-/// Returns once the sidecar whose readiness is served at `address` is ready.
-pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<(), NotReady> {
+/// Whether callers can be expected to know the workload of a ready sidecar.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Registered {
+    /// The workload is registered as healthy, or needs no registration.
+    Yes,
+    /// The registration is pending. This is no error: the application may start later, and a
+    /// restarted sidecar serves traffic while no controller is reachable.
+    NotYet,
+}
+
+/// Waits up to `limit` for the sidecar that serves `/ready` at `address`, then briefly for the
+/// registration of its workload.
+pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<Registered, NotReady> {
     let started = Instant::now();
-    loop {
-        let reason = match ask(address) {
-            Ok(None) => return Ok(()),
-            Ok(Some(reason)) => reason,
-            Err(error) => format!("cannot query /ready: {error}"),
-        };
-        let waited = started.elapsed();
-        if waited >= limit {
-            return Err(NotReady {
-                address,
-                limit,
-                reason,
-            });
-        }
-        sleep((waited / 50).clamp(PAUSE.0, PAUSE.1));
+    poll(address, "/ready", &["200"], limit).map_err(|reason| NotReady {
+        address,
+        limit,
+        reason,
+    })?;
+    let left = limit.saturating_sub(started.elapsed());
+    // A sidecar of the previous release has no such page.
+    let done = ["200", "404"];
+    match poll(address, "/registered", &done, left.min(REGISTRATION_LIMIT)) {
+        Ok(()) => Ok(Registered::Yes),
+        Err(_) => Ok(Registered::NotYet),
     }
 }
 
-/// What it still waits for. None: it is ready.
-fn ask(address: SocketAddr) -> io::Result<Option<String>> {
-    let mut stream = TcpStream::connect_timeout(&address, ASK_LIMIT)?;
-    stream.set_read_timeout(Some(ASK_LIMIT))?;
-    // At once: a sidecar that has read enough may answer and close.
-    let question = format!("GET /ready HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-    stream.write_all(question.as_bytes())?;
-    let mut answer = String::new();
-    stream.take(ANSWER).read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-    let ready = head
-        .split_ascii_whitespace()
-        .nth(1)
-        .is_some_and(|status| status == "200");
-    Ok((!ready).then(|| body.trim().to_owned()))
+/// Requests `path` until its status is one of `done`. The error is the last reason given.
+fn poll(address: SocketAddr, path: &str, done: &[&str], limit: Duration) -> Result<(), String> {
+    let started = Instant::now();
+    loop {
+        let reason = match get(address, path) {
+            Ok((status, _)) if done.contains(&status.as_str()) => return Ok(()),
+            Ok((_, body)) => body,
+            Err(error) => format!("it does not respond: {error}"),
+        };
+        let waited = started.elapsed();
+        if waited >= limit {
+            return Err(reason);
+        }
+        sleep((waited / 50).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1));
+    }
+}
+
+/// Returns the status code and the body of a page.
+fn get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
+    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    // One write: the sidecar may respond and close as soon as it has read enough.
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.take(MAX_RESPONSE).read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+    let status = head.split_ascii_whitespace().nth(1).unwrap_or_default();
+    Ok((status.to_owned(), body.trim().to_owned()))
 }
 
 #[cfg(test)]
@@ -66,46 +90,72 @@ mod tests {
     use super::*;
     use std::net::TcpListener;
 
-    /// Answers each question with the next of these.
-    fn sidecar(answers: Vec<&'static str>) -> SocketAddr {
+    const OK: &str = "HTTP/1.1 200 OK\r\n\r\nready\n";
+    const WAITING: &str = "HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n";
+    const NOT_FOUND: &str = "HTTP/1.1 404 No\r\n\r\n";
+    const LONG: Duration = Duration::from_secs(20);
+
+    /// Runs `await` against a sidecar that expects exactly these requests.
+    fn check(exchanges: &'static [(&str, &str)], limit: Duration) -> Result<Registered, NotReady> {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        std::thread::spawn(move || {
-            for answer in answers {
+        let sidecar = std::thread::spawn(move || {
+            let mut served = 0;
+            for (path, response) in exchanges {
                 let (mut stream, _) = listener.accept().unwrap();
-                let mut question = [0; 1_024];
-                let length = stream.read(&mut question).unwrap();
-                assert!(question[..length].starts_with(b"GET /ready HTTP/1.1\r\n"));
-                stream.write_all(answer.as_bytes()).unwrap();
+                let mut request = [0; 1_024];
+                let length = stream.read(&mut request).unwrap();
+                if length == 0 {
+                    break;
+                }
+                let line = format!("GET {path} HTTP/1.1\r\n");
+                assert!(request[..length].starts_with(line.as_bytes()));
+                stream.write_all(response.as_bytes()).unwrap();
+                served += 1;
             }
+            served
         });
-        address
+        let outcome = wait_until_ready(address, limit);
+        // Unblocks a sidecar that still expects a request.
+        drop(TcpStream::connect(address));
+        assert_eq!(sidecar.join().unwrap(), exchanges.len());
+        outcome
     }
 
     #[test]
-    fn it_returns_as_soon_as_the_sidecar_is_ready() {
-        let waiting = "HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n";
-        let address = sidecar(vec![waiting, waiting, "HTTP/1.1 200 OK\r\n\r\nready\n"]);
-        wait_until_ready(address, Duration::from_secs(20)).unwrap();
+    fn waits_for_readiness_and_then_for_the_registration() {
+        let exchanges = &[
+            ("/ready", WAITING),
+            ("/ready", WAITING),
+            ("/ready", OK),
+            ("/registered", WAITING),
+            ("/registered", OK),
+        ];
+        assert_eq!(check(exchanges, LONG).unwrap(), Registered::Yes);
     }
 
     #[test]
-    fn when_the_time_is_up_it_says_what_is_missing() {
-        let address = sidecar(vec!["HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n"]);
-        let late = wait_until_ready(address, Duration::ZERO).unwrap_err();
-        let said = late.to_string();
+    fn a_sidecar_of_the_previous_release_only_has_to_be_ready() {
+        let exchanges = &[("/ready", OK), ("/registered", NOT_FOUND)];
+        assert_eq!(check(exchanges, LONG).unwrap(), Registered::Yes);
+    }
+
+    #[test]
+    fn a_pending_registration_is_no_error() {
+        let outcome = check(&[("/ready", OK), ("/registered", WAITING)], Duration::ZERO);
+        assert_eq!(outcome.unwrap(), Registered::NotYet);
+    }
+
+    #[test]
+    fn a_timeout_reports_the_reason() {
+        let late = check(&[("/ready", WAITING)], Duration::ZERO).unwrap_err();
+        let message = late.to_string();
         assert!(
-            said.ends_with("after 0ns: waiting for: a certificate"),
-            "{said}"
+            message.ends_with("after 0ns: waiting for: a certificate"),
+            "{message}"
         );
-        let free = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
-        let nobody = wait_until_ready(free, Duration::ZERO).unwrap_err();
-        assert!(
-            nobody.to_string().contains("cannot query /ready"),
-            "{nobody}"
-        );
+        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
+        let absent = wait_until_ready(free.unwrap(), Duration::ZERO).unwrap_err();
+        assert!(absent.to_string().contains("does not respond"), "{absent}");
     }
 }

@@ -7,12 +7,19 @@ use super::shutdown::Signals;
 use crate::config::Hosted;
 use crate::drain::Drain;
 use crate::net::Kept;
+use crate::registration::Registration;
 use crate::snapshot::Directory;
 use crate::supervise::{Pending, Readiness};
 use crate::telemetry::LogLevel;
 use anyhow::Context;
+use futures_util::future::join_all;
 use std::sync::Arc;
+use std::time::Duration;
 use xds_api::maille::v1::Mesh;
+
+/// The time allowed for a committed registration to reach the callers' proxies. The push takes
+/// some 20 ms at the 99th percentile; the rest is margin for a busy host.
+const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
 /// From the first part to the last, and back.
 pub(super) async fn serve(hosted: Hosted, kept: Kept, log: LogLevel) -> anyhow::Result<()> {
@@ -28,6 +35,8 @@ pub(super) async fn serve(hosted: Hosted, kept: Kept, log: LogLevel) -> anyhow::
         ),
     };
 
+    // Pending before `/ready` can succeed, because `await` queries the two in that order.
+    let registration = common.registration.wait_for("the workload's registration");
     let drain = Drain::default();
     let mut listeners = Vec::new();
     for (member, waits) in common.members.iter().zip(waits) {
@@ -41,7 +50,28 @@ pub(super) async fn serve(hosted: Hosted, kept: Kept, log: LogLevel) -> anyhow::
     common.start_dns(&kept).await?;
     // Closes what the sidecar before has left and this one has no use for.
     drop(kept);
-    common.register(Mesh::Native, drain).run(signals).await
+    let parts = common.register(Mesh::Native, drain);
+    if parts.registrations.is_empty() {
+        // A pod does not register: Kubernetes publishes its endpoints.
+        drop(registration);
+    } else {
+        let propagated = release_when_propagated(&parts.registrations, registration);
+        parts.tasks.spawn(propagated);
+    }
+    parts.run(signals).await
+}
+
+/// Drops `pending` once every workload is registered as healthy, and callers can have learnt it.
+fn release_when_propagated(
+    registrations: &[Registration],
+    pending: Pending,
+) -> impl Future<Output = ()> + use<> {
+    let registered = join_all(registrations.iter().map(Registration::registered_healthy));
+    async move {
+        registered.await;
+        tokio::time::sleep(PROPAGATION_DELAY).await;
+        drop(pending);
+    }
 }
 
 /// What the process waits for, for one workload, before it is ready.

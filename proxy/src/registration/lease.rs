@@ -58,6 +58,7 @@ pub enum Standing {
 pub struct Registration {
     registered: watch::Receiver<bool>,
     standing: watch::Receiver<Standing>,
+    registered_healthy: watch::Receiver<bool>,
     withdraw: mpsc::Sender<oneshot::Sender<()>>,
 }
 
@@ -70,6 +71,15 @@ impl Registration {
     /// Whether it has it now, as that changes.
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.clone()
+    }
+
+    /// Returns a future that resolves once the control plane has committed the workload with all
+    /// its ports healthy, or the registration has stopped.
+    pub fn registered_healthy(&self) -> impl Future<Output = ()> + use<> {
+        let mut registered = self.registered_healthy.clone();
+        async move {
+            registered.wait_for(|registered| *registered).await.ok();
+        }
     }
 
     /// Takes the workload out, within `limit`. Answers whether the control plane has agreed.
@@ -92,6 +102,7 @@ pub fn start(
 ) -> Registration {
     let (registered, receiver) = watch::channel(false);
     let (stands, standing) = watch::channel(Standing::Unsure);
+    let registered_healthy = watch::Sender::new(false);
     let (withdraw, withdrawals) = mpsc::channel(1);
     let lease = Lease {
         settings,
@@ -99,6 +110,7 @@ pub fn start(
         health,
         registered,
         stands,
+        registered_healthy: registered_healthy.clone(),
         generation: generation(),
         calls: 0,
         agreed: false,
@@ -116,6 +128,7 @@ pub fn start(
     Registration {
         registered: receiver,
         standing,
+        registered_healthy: registered_healthy.subscribe(),
         withdraw,
     }
 }
@@ -156,6 +169,7 @@ struct Lease {
     health: watch::Receiver<PortHealth>,
     registered: watch::Sender<bool>,
     stands: watch::Sender<Standing>,
+    registered_healthy: watch::Sender<bool>,
     generation: u64,
     /// Writes that were begun: their order is this process's, whichever controller passes them on when.
     calls: u64,
@@ -280,6 +294,9 @@ impl Lease {
         self.registered.send_replace(true);
         let answer = limited(client.register(request)).await?.into_inner();
         self.agreed = true;
+        if health.values().all(|health| *health == Health::Healthy) {
+            self.registered_healthy.send_replace(true);
+        }
         self.hear(&answer.controllers);
         info!(
             index = answer.index,

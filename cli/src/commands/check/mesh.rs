@@ -2,10 +2,12 @@
 
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
+use tokio::time::Instant;
+use tonic::Status;
 use tonic::metadata::MetadataMap;
 use xds_api::generated::maille::v1 as api;
 
-use super::{Finding, status};
+use super::{Finding, LOOK, status};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
 use crate::printer::counted;
 
@@ -25,10 +27,11 @@ const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;
 const LEAF_WARNING_SECONDS: i64 = 3600;
 
 pub(super) async fn findings(cluster: &Cluster) -> Vec<Finding> {
+    // First, so that the other checks do not see a cluster in the middle of its bootstrap.
+    let authority = authority_after_bootstrap(cluster).await;
     let mut checks = controllers(cluster).await;
     checks.extend(members(cluster).await);
     let now = Timestamp::now().as_second();
-    let authority = cluster.authority().await;
     checks.push(match &authority {
         Ok(answer) => roots(answer, now),
         Err(status) => unanswered("roots-valid", status),
@@ -37,6 +40,18 @@ pub(super) async fn findings(cluster: &Cluster) -> Vec<Finding> {
     checks.extend(proxies(cluster, lifetime.into(), now).await);
     checks.extend(cluster.credentials().map(administrator));
     checks
+}
+
+/// Reads the CA. In a new cluster, waits up to `--timeout` until it can issue certificates.
+async fn authority_after_bootstrap(cluster: &Cluster) -> Result<api::AuthorityResponse, Status> {
+    let deadline = Instant::now() + cluster.timeout();
+    loop {
+        let authority = cluster.authority().await?;
+        if !authority.issuers.is_empty() || Instant::now() >= deadline {
+            return Ok(authority);
+        }
+        tokio::time::sleep(LOOK).await;
+    }
 }
 
 /// The certificate of whoever runs this: nobody else renews it.
@@ -51,7 +66,7 @@ fn administrator(credentials: &Credentials) -> Finding {
     .or_warning()
 }
 
-fn unanswered(name: &'static str, status: &tonic::Status) -> Finding {
+fn unanswered(name: &'static str, status: &Status) -> Finding {
     Finding::failed(name, format!("query failed: {}", status.message()))
 }
 
@@ -91,11 +106,16 @@ async fn controllers(cluster: &Cluster) -> Vec<Finding> {
         .iter()
         .map(|status| status.leader.as_str())
         .collect::<std::collections::BTreeSet<_>>();
+    let reported = leaders
+        .iter()
+        .map(|name| if name.is_empty() { "no leader" } else { *name })
+        .collect::<Vec<&str>>()
+        .join(", ");
     findings.push(Finding::new(
         "one-leader",
         leaders.len() == 1 && !first.leader.is_empty(),
         format!("{} is the leader", first.leader),
-        format!("no single leader: the controllers report {leaders:?}; a quorum of voters must be running and able to reach each other on the peer port; if a majority have permanently lost their data, see docs/guides/backup-and-restore.md"),
+        format!("no single leader: the controllers report {reported}; a quorum of voters must be running and able to reach each other on the peer port; if a majority have permanently lost their data, see docs/guides/backup-and-restore.md"),
     ));
     let domains = answers
         .iter()
@@ -220,7 +240,10 @@ fn quorum(members: &[api::Member]) -> Vec<Finding> {
     let versions = members
         .iter()
         .map(|member| member.version.as_str())
+        // A member that has just joined has not reported its version yet.
+        .filter(|version| !version.is_empty())
         .collect::<std::collections::BTreeSet<_>>();
+    let running = versions.iter().copied().collect::<Vec<_>>().join(", ");
     vec![
         Finding::new(
             "members-reachable",
@@ -247,14 +270,14 @@ fn quorum(members: &[api::Member]) -> Vec<Finding> {
         Finding::new(
             "one-version",
             versions.len() <= 1,
-            versions.iter().copied().collect::<Vec<_>>().join(", "),
-            format!("the controllers run different versions {versions:?}; finish the upgrade"),
+            running.clone(),
+            format!("the controllers run different versions ({running}); finish the upgrade"),
         ),
         Finding::new(
             "same-version-here",
-            versions.contains(OWN_VERSION),
+            versions.is_empty() || versions.contains(OWN_VERSION),
             OWN_VERSION.to_owned(),
-            format!("this CLI is version {OWN_VERSION}, but the controllers run {versions:?}; use a matching CLI"),
+            format!("this CLI is version {OWN_VERSION}, but the controllers run {running}; use a matching CLI"),
         )
         .or_warning(),
     ]
@@ -474,6 +497,11 @@ mod tests {
             assert!(found.detail.contains(words), "{found:?}");
         };
         let all = [member("c1", 0), member("c2", 1_000), member("c3", 1_001)];
+        let mut joining = all.clone();
+        joining[0].version = "0.1.0".to_owned();
+        check(&joining, "one-version", (true, false), "0.1.0");
+        joining[1].version = "0.2.0".to_owned();
+        check(&joining, "one-version", (false, false), "0.2.0");
         let slow = "c3 (1001 entries): lagging";
         check(&all, "members-current", (false, false), slow);
         check(

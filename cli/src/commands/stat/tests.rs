@@ -166,3 +166,29 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
         ]
     );
 }
+
+#[test]
+fn an_empty_result_waits_only_for_a_report_that_is_due() {
+    let check = |loads: usize, age: Option<u64>, waited: u64, expected: bool| {
+        let answer = api::LoadsResponse {
+            loads: vec![api::Load::default(); loads],
+            reporters: vec![api::Reporter {
+                reports: age.is_some(),
+                age_millis: age.unwrap_or_default() * 1_000,
+                ..api::Reporter::default()
+            }],
+            ..api::LoadsResponse::default()
+        };
+        let is_due = is_report_due(&answer, Duration::from_secs(waited));
+        assert_eq!(is_due, expected, "{answer:?} after {waited} s");
+    };
+    check(0, Some(4), 0, true);
+    check(0, Some(9), 5, true);
+    // There is traffic to show.
+    check(1, Some(4), 0, false);
+    // The proxy has reported since the command started.
+    check(0, Some(1), 7, false);
+    // It has stopped reporting, or never did.
+    check(0, Some(12), 0, false);
+    check(0, None, 0, false);
+}
