@@ -494,11 +494,14 @@ pub(super) async fn change_membership(
                 );
             }
         };
+        // A precondition fails if another change comes between the two steps of joint consensus.
+        // The leader's own `finish_change` can be that change. Every change is safe to repeat.
         let is_busy = matches!(
             error.api_error(),
-            Some(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_)
-            ))
+            Some(
+                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+                    | ClientWriteError::PreconditionFailed(_)
+            )
         );
         if !is_busy || Instant::now() + pause >= deadline {
             let text = match error.api_error() {
