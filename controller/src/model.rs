@@ -54,12 +54,7 @@ pub const FIRST_LEVEL: u32 = 1;
 /// What is new in what controllers agree on comes with a level, too: a command, a field or a value, in objects as well, and whatever `apply` decides otherwise than
 /// before. Until the mesh is at that level, nothing of it is proposed: controllers of the version before would agree on something else. [`kinds::levels`]
 /// has the table that sees to it for fields and kinds of objects.
-pub const LEVELS: std::ops::RangeInclusive<u32> = 1..=LAST_LEVEL;
-const LAST_LEVEL: u32 = if cfg!(feature = "next-level") {
-    LEVEL + 1
-} else {
-    LEVEL
-};
+pub const LEVELS: std::ops::RangeInclusive<u32> = 1..=LEVEL;
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context, ensure};
-use maille_tests::kubernetes::{Definitions, Image, Kubernetes, repository, server_pod};
+use maille_tests::binaries::repository;
+use maille_tests::kubernetes::{Definitions, Image, Kubernetes, server_pod};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 

@@ -5,65 +5,48 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// What the controller of the next feature level is called here.
-const NEXT: &str = "maille-controller-next";
-
-/// The four binaries.
+/// The four binaries of one build.
 #[derive(Debug)]
 pub struct Binaries {
     directory: PathBuf,
-    envoy: PathBuf,
-    next: PathBuf,
 }
 
 impl Binaries {
-    /// Builds what is not up to date (cargo's own lock lets one process at a time build) and answers where it is.
+    /// Returns the binaries under test: those in the directory `MAILLE_BIN`, else those of this
+    /// checkout, which cargo first brings up to date.
     ///
     /// # Panics
-    /// Where they cannot be built: no test can go on.
+    /// If the build fails.
     pub fn get() -> &'static Binaries {
-        Binaries::built(false)
+        static BUILT: OnceLock<Binaries> = OnceLock::new();
+        BUILT.get_or_init(|| Binaries {
+            directory: std::env::var_os("MAILLE_BIN").map_or_else(build, PathBuf::from),
+        })
     }
 
-    /// The same with the controller of the next feature level, where `NEXT_CONTROLLER` does not name one. Only a program of tests that asks for nothing
-    /// else may ask for it, and first: it is a build of its own, and none that needs the other one may run beside it.
+    /// Returns the binaries of the last release.
     ///
     /// # Panics
-    /// Where they cannot be built.
-    pub fn with_next() -> &'static Binaries {
-        Binaries::built(true)
+    /// If `tests/peers/fetch released` has not built them.
+    pub fn released() -> Binaries {
+        Binaries {
+            directory: peer("released", "released"),
+        }
     }
 
-    fn built(with_next: bool) -> &'static Binaries {
-        static BUILT: OnceLock<Binaries> = OnceLock::new();
-        BUILT.get_or_init(|| {
-            let own = std::env::current_exe().expect("a running program has a path");
-            // target/<triple>/<profile>/deps/<test>, or with `examples` for a program.
-            let mut above = own.ancestors().skip(1);
-            let is_profile =
-                |above: &&Path| !above.ends_with("deps") && !above.ends_with("examples");
-            let directory = above.find(is_profile);
-            let directory = directory
-                .expect("cargo puts programs into a directory")
-                .to_owned();
-            let next = std::env::var_os("NEXT_CONTROLLER").map(PathBuf::from);
-            build(&directory, with_next && next.is_none());
-            Binaries {
-                envoy: envoy(),
-                next: next.unwrap_or_else(|| directory.join(NEXT)),
-                directory,
-            }
-        })
+    /// The directory that holds the binaries.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The paths of all four.
+    pub fn all(&self) -> [PathBuf; 4] {
+        [self.cli(), self.controller(), self.proxy(), self.init()]
     }
 
     /// `maille-controller`.
     pub fn controller(&self) -> PathBuf {
         self.directory.join("maille-controller")
-    }
-
-    /// `maille-controller` of the next feature level.
-    pub fn next_controller(&self) -> PathBuf {
-        self.next.clone()
     }
 
     /// `maille-proxy`.
@@ -91,13 +74,7 @@ impl Binaries {
     /// # Panics
     /// Where it is not there: no test of it can go on.
     pub fn envoy(&self) -> PathBuf {
-        let path = &self.envoy;
-        assert!(
-            path.exists(),
-            "{} is not there; run tests/peers/fetch envoy",
-            path.display()
-        );
-        path.clone()
+        std::env::var_os("ENVOY").map_or_else(|| peer("envoy", "envoy"), PathBuf::from)
     }
 
     /// A program with gRPC's xDS in it: what is started, and the first arguments.
@@ -105,22 +82,13 @@ impl Binaries {
     /// # Panics
     /// Where it is not there: no test of it can go on.
     pub fn grpc(&self, library: Grpc) -> (PathBuf, Vec<OsString>) {
-        let crate_root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let peers = crate_root.join("../target/peers");
-        let (program, arguments, fetched) = match library {
+        match library {
             Grpc::C => {
-                let peer = crate_root.join("peers/grpc/peer.py");
-                let python = peers.join("grpc-venv/bin/python");
-                (python, vec![peer.into()], "grpc")
+                let script = repository("tests/peers/grpc/peer.py");
+                (peer("grpc", "grpc-venv/bin/python"), vec![script.into()])
             }
-            Grpc::Go => (peers.join("grpc-go"), Vec::new(), "grpc-go"),
-        };
-        assert!(
-            program.exists(),
-            "{} is not there; run tests/peers/fetch {fetched}",
-            program.display()
-        );
-        (program, arguments)
+            Grpc::Go => (peer("grpc-go", "grpc-go"), Vec::new()),
+        }
     }
 }
 
@@ -133,46 +101,45 @@ pub enum Grpc {
     Go,
 }
 
-/// What the environment says, else where the repository keeps it.
-fn envoy() -> PathBuf {
-    let said = std::env::var_os("ENVOY").map(PathBuf::from);
-    said.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers/envoy"))
+/// Resolves a path relative to the root of the repository.
+pub fn repository(path: &str) -> PathBuf {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+    root.expect("this crate is a member of the workspace")
+        .join(path)
 }
 
-/// Builds the controller of the next level first, where it is asked for, and sets it aside: cargo gives both the same name.
-fn build(directory: &Path, with_next: bool) {
-    let release = directory.ends_with("release");
-    if with_next {
-        cargo(
-            "--profile test --bin maille-controller --examples --features maille-controller/next-level",
-        );
-        // Another process of the tests may run what is there: it keeps its file, and the newcomer has another.
-        let fresh = directory.join(format!("{NEXT}.{}", std::process::id()));
-        std::fs::copy(directory.join("maille-controller"), &fresh)
-            .and_then(|_| std::fs::rename(&fresh, directory.join(NEXT)))
-            .expect("cargo has built it, and the directory is ours");
-    }
-    cargo(if release {
-        "--bins --release"
-    } else {
-        "--bins --examples"
-    });
-}
-
-/// The whole workspace, as the Makefile does: features are unified alike, so nothing is compiled twice.
-fn cargo(arguments: &str) {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the crate lies in the workspace");
-    let status = Command::new(cargo)
-        .args(["build", "--quiet", "--workspace"])
-        .args(arguments.split(' '))
-        .current_dir(root)
-        .status()
-        .expect("cargo runs, for it has run this test");
+/// Returns a file below `target/peers`, which `tests/peers/fetch <name>` creates.
+///
+/// # Panics
+/// If the file does not exist.
+pub fn peer(name: &str, file: &str) -> PathBuf {
+    let path = repository("target/peers").join(file);
     assert!(
-        status.success(),
-        "the binaries could not be built: {status}"
+        path.exists(),
+        "{} does not exist; run tests/peers/fetch {name}",
+        path.display()
     );
+    path
+}
+
+/// Builds the binaries in the profile of the running test, and returns their directory.
+fn build() -> PathBuf {
+    let own = std::env::current_exe().expect("a running program has a path");
+    // target/<triple>/<profile>/deps/<test>, or `examples` in place of `deps`.
+    let directory = own.ancestors().nth(2);
+    let directory = directory.expect("cargo puts tests two levels below the profile's directory");
+    // The same selection as in the Makefile, so that features unify alike and nothing is rebuilt.
+    let selection = if directory.ends_with("release") {
+        ["--bins", "--release"]
+    } else {
+        ["--bins", "--examples"]
+    };
+    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["build", "--quiet", "--workspace"])
+        .args(selection)
+        .current_dir(repository(""))
+        .status()
+        .expect("cargo has started this test, so it exists");
+    assert!(status.success(), "cannot build the binaries: {status}");
+    directory.to_owned()
 }

@@ -41,7 +41,7 @@ pub use definitions::Definitions;
 pub use image::Image;
 pub use lives::{Pod, Pods};
 pub use pods::{connect_from, program};
-pub use product::{chart, helm, repository};
+pub use product::{chart, helm};
 pub use settings::NODE_ADDRESS;
 
 use binaries::Kubernetes as Programs;

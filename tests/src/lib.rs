@@ -3,11 +3,15 @@
 
 pub mod wait;
 
+pub mod tier;
+
 pub mod ports;
 
 pub mod binaries;
 
 pub mod process;
+
+pub mod help;
 
 pub mod account;
 

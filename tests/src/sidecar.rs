@@ -225,6 +225,14 @@ impl Sidecar {
     /// # Errors
     /// The one before cannot be ended, or the binary not be started.
     pub async fn restart(&mut self) -> anyhow::Result<()> {
+        self.restart_as(&Binaries::get().proxy()).await
+    }
+
+    /// Like [`Sidecar::restart`], with another build of the proxy.
+    ///
+    /// # Errors
+    /// As [`Sidecar::restart`].
+    pub async fn restart_as(&mut self, binary: &Path) -> anyhow::Result<()> {
         if let Some(before) = self.process.take() {
             before.kill().await?;
         }
@@ -238,12 +246,7 @@ impl Sidecar {
             arguments.extend(["--envoy-admin".into(), admin.into()]);
         }
         let name = format!("proxy-{}", self.plan.name);
-        self.process = Some(Process::start(
-            &name,
-            &self.home,
-            &Binaries::get().proxy(),
-            &arguments,
-        )?);
+        self.process = Some(Process::start(&name, &self.home, binary, &arguments)?);
         Ok(())
     }
 

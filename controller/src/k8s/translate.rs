@@ -90,12 +90,6 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
             traffic_distribution: known(spec.traffic_distribution.as_deref()),
             internal_traffic_policy: known(spec.internal_traffic_policy.as_deref())
                 .unwrap_or_default(),
-            #[cfg(any(test, feature = "next-level"))]
-            note: {
-                let annotations = service.metadata.annotations.as_ref();
-                let note = annotations.and_then(|all| all.get("maille.dev/note"));
-                note.cloned().unwrap_or_default()
-            },
         },
     };
     Some(ObservedObject {

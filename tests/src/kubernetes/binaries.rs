@@ -1,4 +1,5 @@
-//! Where Kubernetes' programs are: those that `KUBEBUILDER_ASSETS` names first, then what `tests/peers/fetch kubernetes` has built, then the system's.
+//! Finds the programs of Kubernetes: in `KUBEBUILDER_ASSETS`, else those that `tests/peers/fetch`
+//! has built, else the prebuilt ones that it has installed.
 
 use std::path::{Path, PathBuf};
 
@@ -42,7 +43,11 @@ impl Kubernetes {
 fn built(name: &str) -> anyhow::Result<PathBuf> {
     let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers");
     let named = std::env::var_os("KUBEBUILDER_ASSETS").map(PathBuf::from);
-    let places = named.into_iter().chain([peers.join("kubernetes"), peers]);
+    let places = named.into_iter().chain([
+        peers.join("kubernetes"),
+        peers.join("kubernetes-prebuilt/bin"),
+        peers,
+    ]);
     let mut found = places.map(|place| place.join(name));
     let found = found.find(|path| path.is_file());
     let found = found.with_context(|| {
@@ -57,6 +62,6 @@ fn installed(name: &str) -> anyhow::Result<PathBuf> {
     let mut found = places.map(|place| place.join(name));
     match found.find(|path| path.is_file()) {
         Some(found) => Ok(found),
-        None => bail!("{name} is not installed: run tests/setup kubernetes"),
+        None => bail!("{name} is not installed: run tests/setup system"),
     }
 }

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::Kubernetes;
-use super::product::repository;
+use crate::binaries::repository;
 
 /// Whose kinds.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 
 use super::{CALL_LIMIT, Image, Kubernetes};
-use crate::binaries::Binaries;
+use crate::binaries::{Binaries, repository};
 use crate::process::{self, Finished};
 
 /// What stands before and behind the images' names.
@@ -191,16 +191,4 @@ fn said(action: &str, done: Finished) -> anyhow::Result<Value> {
 /// A chart of the repository.
 pub fn chart(name: &str) -> PathBuf {
     repository("charts").join(name)
-}
-
-/// A place in the repository.
-///
-/// # Panics
-/// The repository has gone since this was compiled.
-pub fn repository(path: &str) -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let root = root
-        .canonicalize()
-        .expect("the crate lies in the workspace");
-    root.join(path)
 }

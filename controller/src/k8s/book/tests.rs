@@ -335,21 +335,21 @@ fn a_service_goes_without_what_not_every_controller_reads_until_they_all_do() {
     let service = serde_json::json!({
         "metadata": {
             "name": "web", "namespace": "shop", "uid": "s1", "resourceVersion": "1",
-            "annotations": {"maille.dev/note": "ours"},
+            "labels": {"next-level": "yes"},
         },
         "spec": {"ports": [{"port": 80}]},
     });
     let service = serde_json::from_value(service).unwrap();
     let seen = crate::k8s::translate::service(&service).unwrap();
     book.saw(Seen::Object(seen));
-    let note = |log: &Log| {
+    let has_label = |log: &Log| {
         let web = &log.state.mesh().services()[&Name::new("shop", "web")];
-        web.object.spec.note.clone()
+        web.object.metadata.labels.contains_key("next-level")
     };
     assert_eq!(agree(&mut book, &mut log), 1);
-    assert_eq!(note(&log), "");
+    assert!(!has_label(&log));
     log.raise();
     assert_eq!(agree(&mut book, &mut log), 1);
-    assert_eq!(note(&log), "ours");
+    assert!(has_label(&log));
     assert!(book.is_empty());
 }

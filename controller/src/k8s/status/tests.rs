@@ -336,7 +336,7 @@ fn settings_with_too_few_addresses_are_told_so_and_taken_once_there_are_enough()
 fn what_not_every_controller_reads_is_told_so_and_taken_once_they_all_do() {
     let mut shop = Shop::open();
     let key = ObjectKey::new(Kind::Workload, Name::new("shop", "one"));
-    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop"},"spec":{"note":"ours"}}"#;
+    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop","labels":{"next-level":"yes"}},"spec":{}}"#;
     let DynamicObject {
         types,
         metadata,

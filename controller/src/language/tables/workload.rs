@@ -46,8 +46,6 @@ pub(super) const SPEC: &[Field] = &[
         "see MeshSettings",
         "The access log format. The sidecar logs each inbound request and opaque connection to standard output.",
     ),
-    #[cfg(feature = "next-level")]
-    optional("note", Shape::Text(Format::Any), "none", "For people."),
 ];
 
 const WORKLOAD_PORT: &[Field] = &[

@@ -122,11 +122,10 @@ fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
     }
 }
 
-/// Fields that only what was observed in Kubernetes has: people do not write them. Nor what stands for a later release.
-const OBSERVED: [&str; 6] = [
+/// Fields that only what was observed in Kubernetes has: people do not write them.
+const OBSERVED: [&str; 5] = [
     "clusterIPs",
     "internalTrafficPolicy",
-    "note",
     "publishNotReadyAddresses",
     "refused",
     "sectionName",

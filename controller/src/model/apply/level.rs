@@ -16,7 +16,7 @@ impl State {
             true => "all controllers now support this; it is accepted one minute after the last one was upgraded"
                 .to_owned(),
             false => format!(
-                "not every controller knows it; upgrade {} first",
+                "not all controllers support this field; upgrade {} first",
                 older.join(", ")
             ),
         };

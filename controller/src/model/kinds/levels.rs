@@ -4,7 +4,6 @@
 //! object that is agreed on before the mesh is at that level. A new value of an older field is not found here.
 
 use serde_json::Value;
-use xds_api::node::LEVEL;
 
 use super::{AnyObject, Kind};
 
@@ -17,22 +16,10 @@ struct Field {
 }
 
 /// A release adds its own, and takes out what came with a level that is the lowest by then.
-const FIELDS: &[Field] = if cfg!(any(test, feature = "next-level")) {
-    &[
-        Field {
-            kind: Kind::Service,
-            path: "spec.note",
-            level: LEVEL + 1,
-        },
-        Field {
-            kind: Kind::Workload,
-            path: "spec.note",
-            level: LEVEL + 1,
-        },
-    ]
-} else {
-    &[]
-};
+#[cfg(not(test))]
+const FIELDS: &[Field] = &[];
+#[cfg(test)]
+use tests::FIELDS;
 
 fn after(kind: Kind, level: u32) -> impl Iterator<Item = &'static Field> {
     let newer = move |field: &&Field| field.kind == kind && field.level > level;
@@ -78,8 +65,20 @@ fn take(value: &mut Value, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use xds_api::node::LEVEL;
 
     use super::*;
+
+    /// Unit tests treat the label `next-level` as a field that the next release adds.
+    pub(super) const FIELDS: &[Field] = &[next_level(Kind::Service), next_level(Kind::Workload)];
+
+    const fn next_level(kind: Kind) -> Field {
+        Field {
+            kind,
+            path: "metadata.labels.next-level",
+            level: LEVEL + 1,
+        }
+    }
 
     #[test]
     fn a_field_is_found_in_every_item_of_a_list() {

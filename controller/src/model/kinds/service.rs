@@ -36,10 +36,6 @@ pub struct ServiceSpec {
     /// Which endpoints there are for a client; of Kubernetes' services only, for nobody else has nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub internal_traffic_policy: InternalTrafficPolicy,
-    /// What a later release may bring: a test's build has it, see [`super::levels`]. Of Kubernetes' services only.
-    #[cfg(any(test, feature = "next-level"))]
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub note: String,
 }
 
 impl Spec for ServiceSpec {

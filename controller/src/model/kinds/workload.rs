@@ -31,10 +31,6 @@ pub struct WorkloadSpec {
     /// What its sidecar writes of whatever comes in; as in `MeshSettings` where it is absent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: Option<AccessLog>,
-    /// What a later release may bring: a test's build has it, see [`super::levels`].
-    #[cfg(any(test, feature = "next-level"))]
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub note: String,
 }
 
 impl Spec for WorkloadSpec {

@@ -78,12 +78,10 @@ fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
         ..Member::default()
     };
     log.run(Command::PutMember(older)).accepted().unwrap();
-    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web}\nspec: {locality: eu}\n";
-    let Command::WriteObjects(mut write) = puts(yaml) else {
+    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web, labels: {next-level: a}}\nspec: {locality: eu}\n";
+    let Command::WriteObjects(write) = puts(yaml) else {
         unreachable!()
     };
-    let json = &mut write.puts[0].json;
-    *json = json.replace("locality", "note");
     let staged = StageObjects {
         write: write.clone(),
         ..StageObjects::default()
@@ -92,7 +90,8 @@ fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
     for command in [Command::StageObjects(staged), written.clone()] {
         let (code, text) = refused(log.run(command));
         assert_eq!(code, RefusalCode::Relations);
-        let told = "spec.note: not every controller knows it; upgrade c2 first";
+        let told =
+            "metadata.labels.next-level: not all controllers support this field; upgrade c2 first";
         assert!(text.ends_with(told), "{text}");
     }
     log.raise();

@@ -109,7 +109,10 @@ fn what_not_every_controller_reads_is_skipped_by_all_of_them() {
     let mut log = Log::new();
     let mut all = shop(1);
     let json = &mut all.objects[0].json;
-    *json = json.replace(r#""clusterIPs""#, r#""note":"ours","clusterIPs""#);
+    *json = json.replace(
+        r#""namespace":"shop""#,
+        r#""namespace":"shop","labels":{"next-level":"yes"}"#,
+    );
     assert_eq!(observe(&mut log, all.clone()).skipped, 1);
     log.raise();
     assert_eq!(observe(&mut log, all).skipped, 0);

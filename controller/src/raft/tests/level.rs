@@ -15,7 +15,10 @@ async fn what_not_every_controller_reads_comes_into_no_log() {
         unreachable!()
     };
     let json = &mut objects.puts[0].json;
-    *json = json.replace(r#""spec":{"#, r#""spec":{"note":"ours","#);
+    *json = json.replace(
+        r#""metadata":{"#,
+        r#""metadata":{"labels":{"next-level":"yes"},"#,
+    );
     let applied = raft.propose(newer.clone()).await.unwrap();
     assert!(applied.refusal.is_some());
     // Of what was in the log, the answer is remembered.

@@ -1,0 +1,169 @@
+//! An upgrade of the controllers sends no configuration to any kind of client: at one feature
+//! level, both releases serve the same bytes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use maille_tests::binaries::{Binaries, Grpc};
+use maille_tests::cluster::Cluster;
+use maille_tests::fleet::Fleet;
+use maille_tests::mesh::{NAMESPACE, route, service};
+use maille_tests::programs::{Watcher, target};
+use maille_tests::sidecar::{Kind, Plan, Sidecar};
+use maille_tests::wait;
+use serde_json::{Value, json};
+use xds_api::node::LEVEL;
+use xds_api::type_url::TypeUrl;
+
+use crate::{RELEASED_LEVEL, released_cluster, replace, replace_all, wait_for_level};
+
+/// For a push and its acknowledgement.
+const PUSH_LIMIT: Duration = Duration::from_secs(30);
+/// For a controller to find that it cannot read its log.
+const EXIT_LIMIT: Duration = Duration::from_secs(30);
+const LISTENER: &str = "out/app.shop:80";
+/// Precedes the version number in the route.
+const MARK: &str = "version-";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()> {
+    let mut cluster = released_cluster().await?;
+    let app = service("app", "app", "http").to_string();
+    cluster.apply(&[app, versioned(1)].join("\n---\n")).await?;
+    let controllers = (0..3).cycle().take(47);
+    let fleet = Fleet::reading(
+        RELEASED_LEVEL,
+        &cluster,
+        NAMESPACE,
+        controllers,
+        LISTENER,
+        "",
+    )
+    .await?;
+    let mut sidecars = Vec::new();
+    for (name, kind) in [
+        ("native-1", Kind::Native),
+        ("native-2", Kind::Native),
+        ("envoy-1", Kind::Envoy),
+        ("envoy-2", Kind::Envoy),
+    ] {
+        let plan = Plan::caller(NAMESPACE, name).of(kind);
+        sidecars.push(Sidecar::start(&cluster, plan).await?);
+    }
+    // gRPC clients get the state of the world on every new stream, so they can only show that
+    // they keep working.
+    let mut programs = Vec::new();
+    for (name, library) in [("grpc-c-core", Grpc::C), ("grpc-go", Grpc::Go)] {
+        programs.push(Watcher::start(&cluster, name, library, (&target("app"), MARK)).await?);
+    }
+    let index = cluster.status(0).await?.state.context("a state")?.index;
+    for sidecar in &sidecars {
+        sidecar.clean(&cluster, index).await?;
+    }
+    (0..fleet.count()).for_each(|client| drop(fleet.taken(client)));
+
+    // The leader crashes and returns upgraded. It is rolled back, then upgraded with the others.
+    let leader = cluster.ready().await?;
+    cluster.kill(leader).await?;
+    cluster.start(leader)?;
+    cluster.ready().await?;
+    replace(&mut cluster, leader, &Binaries::released()).await?;
+    replace_all(&mut cluster, Binaries::get()).await?;
+    let clients = fleet.count() + sidecars.len() + programs.len();
+    let proxies = wait_for_clients(&cluster, clients).await?;
+    for sidecar in &sidecars {
+        for stream in proxies.iter().filter(|one| one["node"] == sidecar.node()) {
+            ensure!(stream["resourceBytes"] == 0, "the upgrade sent {stream}");
+        }
+    }
+
+    for program in &mut programs {
+        let versions = program.marks()?;
+        ensure!(versions.iter().all(|version| *version == 1), "{versions:?}");
+    }
+
+    // Clients of the released level get nothing when the level rises, and later changes once.
+    wait_for_level(&mut cluster, LEVEL).await?;
+    for client in 0..fleet.count() {
+        let received = fleet.taken(client);
+        ensure!(received.is_empty(), "the upgrade sent {received:?}");
+    }
+    cluster.apply(&versioned(2)).await?;
+    each_receives_only_the_new_route(&fleet).await?;
+    // `maille proxies` names the clients that read only an earlier level than the mesh has.
+    let outdated = (LEVEL != RELEASED_LEVEL).then_some(u64::from(RELEASED_LEVEL));
+    for stream in wait_for_clients(&cluster, clients).await? {
+        if stream["node"] == fleet.node(0) {
+            let level = stream["olderLevel"].as_u64().filter(|level| *level > 0);
+            ensure!(level == outdated, "{stream}");
+        }
+    }
+    for program in &mut programs {
+        wait::until(
+            "the gRPC client has the new route",
+            PUSH_LIMIT,
+            async || {
+                let versions = program.marks()?;
+                ensure!(versions == [2], "{versions:?}");
+                Ok(())
+            },
+        )
+        .await?;
+    }
+    rollback_depends_on_the_level(&mut cluster).await
+}
+
+/// A route that carries a version number.
+fn versioned(version: u32) -> String {
+    let header = json!({"name": "x-version", "value": format!("{MARK}{version}")});
+    let backends = json!([{"name": "app", "port": 80}]);
+    let marked = json!({"matches": [{"headers": [header]}], "backendRefs": backends});
+    route("app", &json!([marked, {"backendRefs": backends}]))
+}
+
+/// Waits until so many clients are connected and up to date, and returns their streams.
+async fn wait_for_clients(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Value>> {
+    wait::patiently("all clients have reconnected", PUSH_LIMIT, async || {
+        let output = cluster.cli(&["proxies", "--output", "json"]).await?;
+        let proxies: Vec<Value> = serde_json::from_str(&output.out)?;
+        let is_current = |one: &&Value| one["controller"] != "" && one["behindSeconds"] == 0;
+        let current = proxies.iter().filter(is_current);
+        let nodes: BTreeSet<String> = current.map(|one| one["node"].to_string()).collect();
+        ensure!(nodes.len() >= count, "{} of {count}", nodes.len());
+        Ok(proxies)
+    })
+    .await
+}
+
+async fn each_receives_only_the_new_route(fleet: &Fleet) -> anyhow::Result<()> {
+    for client in 0..fleet.count() {
+        let received = wait::until("the client has the new route", PUSH_LIMIT, async || {
+            let received = fleet.taken(client);
+            wait::ensure(!received.is_empty(), fleet.node(client)).map(|()| received)
+        })
+        .await?;
+        let is_route = received[0].kind == TypeUrl::Route && received[0].holds("version-2");
+        ensure!(received.len() == 1 && is_route, "{received:?}");
+    }
+    Ok(())
+}
+
+/// A released controller rejoins as long as the feature level has not risen. After that it exits.
+async fn rollback_depends_on_the_level(cluster: &mut Cluster) -> anyhow::Result<()> {
+    if cluster.status(1).await?.feature_level == RELEASED_LEVEL {
+        return replace(cluster, 1, &Binaries::released()).await;
+    }
+    cluster.stop(1).await?;
+    cluster.start_as(1, &Binaries::released().controller())?;
+    let process = cluster.controllers[1].process.as_mut().context("started")?;
+    let status = process.ended(EXIT_LIMIT).await?;
+    let log = process.log();
+    let reason = format!("feature level {LEVEL} is unknown to this version");
+    ensure!(
+        !status.success() && log.contains(&reason),
+        "{status}: {log}"
+    );
+    cluster.start(1)?;
+    cluster.ready().await.map(drop)
+}

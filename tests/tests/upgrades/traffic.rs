@@ -1,0 +1,206 @@
+//! An upgrade, a rollback and a second upgrade under traffic lose no request and no object.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use maille_tests::application::Application;
+use maille_tests::binaries::Binaries;
+use maille_tests::cluster::Cluster;
+use maille_tests::mesh::{self, NAMESPACE, object, service};
+use maille_tests::sidecar::{Plan, Sidecar};
+use maille_tests::{ports, wait};
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use xds_api::node::LEVEL;
+
+use crate::{RELEASED_LEVEL, released_cluster, replace, wait_for_level};
+
+/// 200 requests a second.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
+/// Requests that each step of the upgrade must see.
+const REQUESTS_PER_STEP: u64 = 200;
+const LIMIT: Duration = Duration::from_secs(30);
+/// The sidecars of `old` stay released, those of `new` are current, and those of `rolling` are
+/// replaced. A released and a current caller each call all three.
+const SERVICES: [&str; 3] = ["old", "new", "rolling"];
+
+struct Server {
+    application: Application,
+    sidecar: Sidecar,
+}
+
+struct RunningMesh {
+    cluster: Cluster,
+    /// `old`, `new`, and two of `rolling`.
+    servers: Vec<Server>,
+    callers: Vec<Sidecar>,
+    listeners: Vec<SocketAddr>,
+    /// The number of Services that were written between the steps.
+    written: usize,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgrade_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()> {
+    let (old, new) = (&Binaries::released(), Binaries::get());
+    let mut mesh = RunningMesh::start(old, new).await?;
+    let (objects, handled) = (mesh.objects().await?, mesh.handled());
+    let (stop, stopped) = oneshot::channel();
+    let load = tokio::spawn(send_requests(mesh.listeners.clone(), stopped));
+
+    mesh.replace_controllers(new).await?;
+    mesh.replace_sidecars(new).await?;
+    ensure!(mesh.cluster.status(0).await?.feature_level == RELEASED_LEVEL);
+    mesh.replace_controllers(old).await?;
+    mesh.replace_sidecars(old).await?;
+    mesh.replace_controllers(new).await?;
+    mesh.replace_sidecars(new).await?;
+    wait_for_level(&mut mesh.cluster, LEVEL).await?;
+    mesh.exercise().await?;
+
+    stop.send(()).ok();
+    let outcomes = load.await?;
+    let failures: Vec<_> = outcomes
+        .iter()
+        .filter_map(|one| one.as_ref().err())
+        .collect();
+    eprintln!("{} requests, {} failed", outcomes.len(), failures.len());
+    ensure!(failures.is_empty(), "{failures:#?}");
+    let handled = mesh.handled() - handled;
+    ensure!(handled == outcomes.len() as u64, "{handled} were handled");
+
+    mesh.cluster.agreed().await?;
+    let after = mesh.objects().await?;
+    ensure!(objects.iter().all(|one| after.contains(one)), "{after:#?}");
+    ensure!(after.len() == objects.len() + mesh.written, "{after:#?}");
+    Ok(())
+}
+
+impl RunningMesh {
+    async fn start(old: &Binaries, new: &Binaries) -> anyhow::Result<RunningMesh> {
+        let mut mesh = RunningMesh {
+            cluster: released_cluster().await?,
+            servers: Vec::new(),
+            callers: Vec::new(),
+            listeners: Vec::new(),
+            written: 0,
+        };
+        for name in SERVICES {
+            let service = service(name, name, "http").to_string();
+            mesh.cluster.apply(&service).await?;
+        }
+        for (app, binaries) in [
+            ("old", old),
+            ("new", new),
+            ("rolling", old),
+            ("rolling", old),
+        ] {
+            let name = format!("{app}-{}", mesh.servers.len());
+            let application = Application::start(&name).await?;
+            let plan = Plan::server(NAMESPACE, &name, "http", application.address());
+            let sidecar = mesh.start_sidecar(plan.label("app", app), binaries).await?;
+            mesh.servers.push(Server {
+                application,
+                sidecar,
+            });
+        }
+        for (name, binaries) in [("old-caller", old), ("new-caller", new)] {
+            let mut upstreams = Vec::new();
+            for service in SERVICES {
+                let listen = ports::free();
+                upstreams.push(json!({"listen": listen, "service": {"name": service, "port": 80}}));
+                mesh.listeners.push(listen);
+            }
+            let spec = json!({"serviceAccount": name, "upstreams": upstreams});
+            mesh.cluster.apply(&object("Workload", name, &spec)).await?;
+            let plan = Plan::caller(NAMESPACE, name);
+            mesh.callers.push(mesh.start_sidecar(plan, binaries).await?);
+        }
+        for listener in &mesh.listeners {
+            mesh::answers(*listener).await?;
+        }
+        Ok(mesh)
+    }
+
+    async fn start_sidecar(&self, plan: Plan, binaries: &Binaries) -> anyhow::Result<Sidecar> {
+        let default_delay = |config: &mut Value| config["drainDelay"] = json!("1s");
+        let mut sidecar = Sidecar::prepare(&self.cluster, plan, default_delay).await?;
+        sidecar.restart_as(&binaries.proxy()).await?;
+        sidecar.ready().await?;
+        Ok(sidecar)
+    }
+
+    async fn replace_controllers(&mut self, to: &Binaries) -> anyhow::Result<()> {
+        for index in 0..self.cluster.controllers.len() {
+            replace(&mut self.cluster, index, to).await?;
+            self.exercise().await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts the sidecars of `rolling` one by one. Their join tokens are used up, so each has
+    /// to read the identity that the other release stored.
+    async fn replace_sidecars(&mut self, to: &Binaries) -> anyhow::Result<()> {
+        for server in &mut self.servers[2..] {
+            let process = server.sidecar.process.take().context("it runs")?;
+            ensure!(process.stop(LIMIT).await?.success());
+            let before = server.application.requests();
+            server.sidecar.restart_as(&to.proxy()).await?;
+            server.sidecar.ready().await?;
+            wait::until("the restarted sidecar gets traffic", LIMIT, async || {
+                wait::ensure(server.application.requests() > before, "no request")
+            })
+            .await?;
+        }
+        self.exercise().await
+    }
+
+    /// Writes an object, and lets traffic flow in the mesh's current state.
+    async fn exercise(&mut self) -> anyhow::Result<()> {
+        let name = format!("step-{}", self.written);
+        let service = service(&name, "none", "http").to_string();
+        self.cluster.apply(&service).await?;
+        self.written += 1;
+        let target = self.handled() + REQUESTS_PER_STEP;
+        wait::until("requests are handled", LIMIT, async || {
+            wait::ensure(self.handled() >= target, self.handled())
+        })
+        .await
+    }
+
+    /// The number of requests that reached an application.
+    fn handled(&self) -> u64 {
+        let servers = self.servers.iter();
+        servers.map(|server| server.application.requests()).sum()
+    }
+
+    async fn objects(&self) -> anyhow::Result<Vec<Value>> {
+        let output = self.cluster.cli(&["get", "all", "-A", "-ojson"]).await?;
+        let list: Value = serde_json::from_str(&output.out)?;
+        let items = list["items"].as_array().context("a list has items")?;
+        let stored = |item: &Value| json!([item["kind"], item["metadata"], item["spec"]]);
+        Ok(items.iter().map(stored).collect())
+    }
+}
+
+/// Sends requests to the listeners in turn, at a fixed rate, and returns their outcomes. They are
+/// POSTs, which no proxy may repeat once an application has read them.
+async fn send_requests(
+    listeners: Vec<SocketAddr>,
+    mut stopped: oneshot::Receiver<()>,
+) -> Vec<anyhow::Result<()>> {
+    let mut requests = JoinSet::new();
+    let mut interval = tokio::time::interval(REQUEST_INTERVAL);
+    for listener in listeners.into_iter().cycle() {
+        tokio::select! {
+            _ = &mut stopped => break,
+            _ = interval.tick() => requests.spawn(async move {
+                let response = mesh::ask(listener, "POST /").await?;
+                ensure!(response.status == 200, "{listener}: {response:?}");
+                Ok(())
+            }),
+        };
+    }
+    requests.join_all().await
+}
