@@ -19,6 +19,15 @@ use tempfile::NamedTempFile;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Level};
 
+/// The data directory that a sidecar of the last release left behind. Tests only read it.
+pub(crate) fn released_data_directory() -> &'static std::path::Path {
+    concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../tests/fixtures/release/sidecar"
+    )
+    .as_ref()
+}
+
 /// What this thread writes to the log while this lives.
 pub(crate) struct Log {
     file: NamedTempFile,

@@ -186,6 +186,22 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
+    #[tokio::test]
+    async fn the_controllers_that_the_release_stored_are_read() {
+        let directory = crate::testing::released_data_directory();
+        let check = |found: Vec<HostPort>| {
+            let mut found: Vec<String> = found.iter().map(HostPort::to_string).collect();
+            found.sort();
+            assert_eq!(
+                found,
+                [1, 2, 3].map(|host| format!("127.61.16.{host}:4700"))
+            );
+        };
+        check(named(None, &directory.join("controllers")).unwrap());
+        let members = Controllers::new(Vec::new()).kept_in(directory.join("members"));
+        check(members.shuffled().await);
+    }
+
     #[test]
     fn controllers_are_known_when_the_token_that_named_them_is_gone() {
         let directory = tempfile::tempdir().unwrap();

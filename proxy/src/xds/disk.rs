@@ -150,3 +150,34 @@ impl Disk {
         files::write(&self.path, FORMAT, body)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::identity::Stored;
+    use crate::testing::released_data_directory;
+    use crate::xds::state::State;
+
+    #[test]
+    fn the_identity_and_configuration_that_the_release_stored_open_whole() {
+        let directory = released_data_directory();
+        let credentials = Stored::new(directory).load().unwrap().unwrap();
+        let identity = credentials.identity.clone();
+        assert_eq!(&*identity, "spiffe://mesh.test/ns/shop/sa/web");
+
+        let while_valid = credentials.not_before;
+        let saved = Disk::new(directory).load(&identity, while_valid);
+        let saved = saved.unwrap().unwrap();
+        let stored = saved.resources.len();
+        let mut state = State::new(identity, "in/shop/web".into(), "roots/mesh.test".into());
+        state.restore(saved.version, saved.resources);
+        // `restore` skips a resource that it cannot read.
+        let restored = TypeUrl::ALL.map(|kind| state.held().of(kind).len());
+        assert_eq!(restored.iter().sum::<usize>(), stored);
+        let snapshot = state.snapshot();
+        assert!(snapshot.inbound.is_some());
+        assert!(snapshot.routes.contains_key("shop/api:80"));
+        assert!(snapshot.endpoints.contains_key("shop/api:80"));
+    }
+}
