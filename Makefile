@@ -1,82 +1,101 @@
-# Maille's commands. `make dev` shows the mesh, `make test` proves it, `make bench` measures it, `make release` builds what is shipped,
-# `make deb` Debian packages of it, `make images` images for Kubernetes, `make conformance` asks Gateway API's own suite.
-# Each does its own set-up: Debian packages where root and apt are there; elsewhere it says plainly what is missing.
+# Each command does its own set-up. With root and apt it installs Debian packages; elsewhere it
+# says what is missing. CONTRIBUTING.md describes the test tiers.
 
+PREFIX ?= /usr/local
 TARGET := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 BIN := target/$(TARGET)/debug
-RELEASE := target/$(TARGET)/release
 BINARIES := maille maille-controller maille-proxy maille-init
-# The whole workspace is always selected, so that every command unifies features alike and nothing compiles twice.
-BUILD := cargo build --workspace --bins
-# What tests are compiled with, too: with the examples, the same features hold for both, and nothing is compiled again for the tests.
-BUILD_TESTED := $(BUILD) --examples
-# The controller of the next feature level, which `tests/upgrades` needs. Cargo gives it the other one's name, so it is set aside.
-# It has little to do, and is not optimised.
-BUILD_NEXT := cargo build --workspace --profile test --bin maille-controller --examples --features maille-controller/next-level
-NEXT := $(BIN)/maille-controller-next
+# With the whole workspace and its examples selected, features unify as they do for the tests, and
+# nothing is compiled twice.
+BUILD := cargo build --workspace --bins --examples
+SCRIPTS := .ci/run tests/run tests/setup tests/peers/fetch tests/fixtures/record
 
-# Whom the tests need beside our own programs.
-PEERS := envoy grpc grpc-go etcd coredns gateway-api helm kubernetes
-
-.PHONY: dev demo-kubernetes peers test test-kubernetes conformance bench release order deb images setup lint
-# Ctrl-C must reach `maille dev`, which cleans up; make itself adds nothing.
+.PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
+	demo-kubernetes bench release install uninstall deb images order setup setup-system
+# Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
+# Runs a demo mesh. ARGS: options of `maille dev`.
 dev: setup
-	@$(if $(findstring --envoy,$(ARGS)),tests/peers/fetch envoy grpc,:)
-	@$(BUILD_TESTED) --quiet
+	@$(if $(findstring --envoy,$(ARGS)),tests/setup python && tests/peers/fetch envoy grpc,:)
+	@$(BUILD) --quiet
 	@$(BIN)/maille dev $(ARGS)
 
-demo-kubernetes: setup
-	tests/peers/fetch etcd coredns kubernetes
-	@$(BUILD_TESTED) --quiet
-	@$(BIN)/examples/demo-kubernetes
+# Needs only cargo.
+test: build-tests
+	@tests/run core
 
-peers: setup
-	@tests/peers/fetch $(PEERS)
+# The Envoy, gRPC, partition and Kubernetes suites. Needs root and Go.
+test-system: setup-system build-tests
+	@tests/run interop kubernetes
 
-# Go builds the peers beside cargo, which is to have all of its work meanwhile, and beside the first tests: `tests/run` waits for them where it needs them.
-# With `--lib` and `--test '*'`: no `main.rs` and no documentation holds a test, and to find that out, cargo would compile and link each of them once more.
-test: setup
-	@tests/peers/fetch $(PEERS) & peers=$$!; \
-	{ $(BUILD_NEXT) && cp -f $(BIN)/maille-controller $(NEXT) && $(BUILD_TESTED) && \
-	cargo test --workspace --lib --no-run && cargo test --workspace --profile dev --test '*' --no-run; } || { kill $$peers; exit 1; }
-	@NEXT_CONTROLLER=$(CURDIR)/$(NEXT) tests/run $(PEERS)
+test-kubernetes: setup-system build-tests
+	@tests/run kubernetes
 
-# The part of it that needs a Kubernetes.
-test-kubernetes: setup
-	tests/peers/fetch envoy etcd coredns gateway-api helm kubernetes
-	$(BUILD_TESTED)
-	cargo test --workspace --test kubernetes
+# Everything, with long runs at full length, and with Kubernetes built from source.
+test-all: export MAILLE_TEST_FULL = 1
+test-all: setup-system lint build-tests
+	@tests/run core interop kubernetes release
+	@$(MAKE) conformance
 
-# ARGS: the suite's own, as `--run-test=MeshBasic`.
-conformance: setup
+# No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
+build-tests: setup
+	$(BUILD)
+	cargo test --workspace --lib --no-run
+	cargo test --workspace --profile dev --test '*' --no-run
+
+lint: lint-scripts
+	cargo fmt --all --check
+	cargo clippy --workspace --all-targets -- -D warnings
+
+lint-scripts: setup-system
+	shellcheck $(SCRIPTS)
+	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
+
+# Gateway API's conformance suite for meshes. ARGS: its options, such as `--run-test=MeshBasic`.
+conformance: setup-system
 	tests/peers/fetch etcd coredns gateway-api kubernetes conformance
-	@$(BUILD_TESTED) --quiet
+	@$(BUILD) --quiet
 	@$(BIN)/examples/conformance $(ARGS)
 
-bench: setup release
+demo-kubernetes: setup-system
+	tests/peers/fetch etcd coredns kubernetes
+	@$(BUILD) --quiet
+	@$(BIN)/examples/demo-kubernetes
+
+bench: setup-system release
 	tests/bench $(ARGS)
 
+# Statically linked binaries in target/release-bin.
 release:
-	cargo build --workspace --release $(BINARIES:%=--bin %)
-	@mkdir -p target/release-bin && cd $(RELEASE) && cp $(BINARIES) $(CURDIR)/target/release-bin/
+	cargo build --workspace --release --locked $(BINARIES:%=--bin %)
+	@mkdir -p target/release-bin
+	@cp $(BINARIES:%=target/$(TARGET)/release/%) target/release-bin/
 	@ls -l target/release-bin
 
-# Where `make bench ARGS=kubernetes` shows that an idle sidecar maps more of its program than it did.
-order: release
-	tests/order
+# Builds only where cargo is on the path, so that `make release && sudo make install` works.
+install: $(if $(TARGET),release)
+	@test -d target/release-bin || { echo "install: cargo is not on the path; run 'make release' first" >&2; exit 1; }
+	install -d "$(DESTDIR)$(PREFIX)/bin"
+	install -m 755 $(BINARIES:%=target/release-bin/%) "$(DESTDIR)$(PREFIX)/bin"
+
+uninstall:
+	rm -f $(BINARIES:%="$(DESTDIR)$(PREFIX)/bin/%")
 
 deb: release
 	@cli/packaging/deb target/release-bin target/deb
 
-# ARGS: the registry that stands before their names, and the tag.
+# ARGS: the registry and the tag of the images.
 images: release
 	@cli/packaging/images target/release-bin target/images $(ARGS)
 
-lint:
-	cargo fmt --all --check
-	cargo clippy --workspace --all-targets -- -D warnings
+# Rewrites proxy/order.ld. Run it when `make bench ARGS=kubernetes` shows that an idle sidecar maps
+# more of its binary than before.
+order: release
+	tests/order
 
 setup:
 	@tests/setup
+
+setup-system:
+	@tests/setup system

@@ -7,6 +7,7 @@
 use std::process::Command;
 
 use maille_tests::binaries::Binaries;
+use maille_tests::tier;
 use serde_json::Value;
 
 /// How soon writes are accepted again is a time: `maille dev --check` and `make bench` judge it on a quiet machine, this test only prints it.
@@ -14,6 +15,8 @@ const TIMED: &str = "failover-time";
 /// Two kinds of clients with two of servers in seven protocols, and the weights of the route wherever one of them is an Envoy; then gRPC programs with
 /// either and with themselves, and the weights of their route.
 const MATRIX: usize = 2 * 2 * 7 + 3 + (2 * 2 + 1) + 1;
+/// Fewer leader kills and a shorter outage than the defaults.
+const SHORT_RUN: &[&str] = &["--kills=5", "--outage=10"];
 
 #[test]
 fn the_demo_proves_itself() {
@@ -21,6 +24,7 @@ fn the_demo_proves_itself() {
     let envoy = format!("--envoy={}", binaries.envoy().display());
     let output = Command::new(binaries.cli())
         .args(["dev", &envoy, "--check", "-o", "json"])
+        .args(tier::short_or_full(SHORT_RUN, &[]))
         .output()
         .expect("the CLI can be started");
     let talk = String::from_utf8_lossy(&output.stderr);

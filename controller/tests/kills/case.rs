@@ -11,9 +11,10 @@ use crate::evidence::Evidence;
 use crate::variant::Variant;
 use crate::writers::Writers;
 
-/// Acknowledged writes of the long case, and kills among them.
-const WRITES: u64 = 50_000;
-const ROUNDS: u64 = 30;
+/// Kills in the long case, and acknowledged writes among them.
+const SHORT_RUN: (u64, u64) = (8, 6_000);
+/// The same under `make test-all`.
+const FULL_RUN: (u64, u64) = (30, 50_000);
 /// Controllers that are replaced, one after the other, by the middle of the rounds. Each must take a snapshot from another; how many others have to is a
 /// matter of the machine's pace.
 const REPLACED: u64 = 3;
@@ -107,8 +108,10 @@ fn is_replaced(round: u64, rounds: u64) -> bool {
 }
 
 async fn many_kills(mut random: StdRng) -> anyhow::Result<String> {
-    let rounds = number("KILLS_ROUNDS").unwrap_or(ROUNDS);
-    let writes = number("KILLS_WRITES").unwrap_or(WRITES);
+    let is_full = std::env::var_os("MAILLE_TEST_FULL").is_some();
+    let (rounds, writes) = if is_full { FULL_RUN } else { SHORT_RUN };
+    let rounds = number("KILLS_ROUNDS").unwrap_or(rounds);
+    let writes = number("KILLS_WRITES").unwrap_or(writes);
     let plan = Plan {
         variant: variant()?,
         delay: SLOW_DISK,

@@ -1,7 +1,7 @@
 //! A world for one test: a namespace with the rules (`here`), one beside it (`there`), and what was started in them. Gone when dropped.
 
 use std::{
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Write},
     path::PathBuf,
     process::{Child, Command, Output, Stdio},
     sync::atomic::{AtomicU32, Ordering},
@@ -33,7 +33,8 @@ impl World {
                 std::env::var("CI").as_deref() != Ok("true"),
                 "needed in CI: {reason}"
             );
-            eprintln!("SKIPPED: {reason}");
+            // The test harness hides what `eprintln!` prints in a test that passes.
+            writeln!(std::io::stderr(), "SKIPPED: {reason}").ok();
             return None;
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);

@@ -36,7 +36,7 @@ const OPAQUE: &str = "opaque";
 type Lines = BTreeMap<&'static str, String>;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_of_sidecar_write_the_same() -> anyhow::Result<()> {
+async fn envoy_and_the_native_sidecar_log_the_same_json() -> anyhow::Result<()> {
     let lines = compare("json", |line| {
         let mut line: Map<String, Value> = serde_json::from_str(line)?;
         for name in VARYING {
@@ -59,7 +59,7 @@ async fn both_kinds_of_sidecar_write_the_same() -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn both_kinds_write_the_same_in_apaches_form() -> anyhow::Result<()> {
+async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow::Result<()> {
     let untimed = |line: &str| {
         let (start, rest) = line.split_once('[').context("a time")?;
         let (_, rest) = rest.split_once(']').context("a time's end")?;

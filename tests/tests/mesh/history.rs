@@ -1,4 +1,4 @@
-//! No client goes back in time: ten thousand changes, clients that switch controllers at random, controllers that are killed, stopped and deposed
+//! No client goes back in time: thousands of changes, clients that switch controllers at random, controllers that are killed, stopped and deposed
 //! meanwhile. Every client's every version is looked up in the order in which they were written.
 
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{NAMESPACE, object, route, service};
 use maille_tests::ports;
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
-use maille_tests::wait;
+use maille_tests::{tier, wait};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
@@ -21,8 +21,6 @@ use serde_json::json;
 
 use maille_tests::programs::{Watcher, target};
 
-/// Changes that are written, one after the other.
-const CHANGES: u64 = 10_000;
 /// Between two switches of one client or another.
 const SWITCH_EVERY: u64 = 10;
 /// Between two troubles of the controllers.
@@ -176,13 +174,9 @@ pub(crate) async fn applied(sidecar: &Sidecar) -> anyhow::Result<Option<u64>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_client_ever_goes_back_to_an_older_version() -> anyhow::Result<()> {
-    let said = std::env::var("HISTORY_SEED").ok();
-    let seed = said
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(rand::random);
-    eprintln!("HISTORY_SEED={seed}");
-    let mut random = StdRng::seed_from_u64(seed);
+async fn no_native_envoy_or_grpc_client_goes_back_to_an_older_version() -> anyhow::Result<()> {
+    let mut random = StdRng::seed_from_u64(tier::seed("HISTORY_SEED"));
+    let changes = tier::short_or_full(2_000, 10_000);
     let mut cluster = Cluster::found(3).await?;
     let told = format!("{:#}", service("told", "told", "http"));
     cluster.apply(&[told, marked(0)].join("\n---\n")).await?;
@@ -208,7 +202,7 @@ async fn no_client_ever_goes_back_to_an_older_version() -> anyhow::Result<()> {
     let mut watched: Vec<Watched> = names.map(Watched::new).collect();
 
     let (mut writer, mut under_way) = (Writer::new(), None);
-    for number in 1..=CHANGES {
+    for number in 1..=changes {
         let write = writer.write(&cluster, number);
         if number % SWITCH_EVERY == 0 {
             fleet.switch(random.random_range(0..CLIENTS));
@@ -232,7 +226,7 @@ async fn no_client_ever_goes_back_to_an_older_version() -> anyhow::Result<()> {
     }
     wait::until("everybody has the last change", END_LIMIT, async || {
         look(&fleet, &sidecars, &mut programs, &mut watched).await?;
-        let late = watched.iter().find(|one| one.last < CHANGES);
+        let late = watched.iter().find(|one| one.last < changes);
         ensure!(
             late.is_none(),
             "{:?}",

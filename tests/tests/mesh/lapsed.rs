@@ -17,7 +17,8 @@ use crate::standing::whose_certificate_has_ended_is_named;
 
 /// All of them wait until certificates have ended: they do it at the same time, each in a mesh of its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn whose_certificate_has_ended_is_named_and_goes_on_unless_revoked() -> anyhow::Result<()> {
+async fn native_and_envoy_sidecars_renew_expired_certificates_unless_revoked() -> anyhow::Result<()>
+{
     let slept = async |kind: Kind| {
         let outcome = who_slept_goes_on_without_a_token_unless_revoked([kind; 2]).await;
         outcome.with_context(|| format!("{kind:?}"))

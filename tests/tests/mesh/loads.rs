@@ -169,8 +169,7 @@ async fn caller(cluster: &Cluster, kind: Kind) -> anyhow::Result<(Sidecar, Vec<S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_sidecars_report_is_what_was_called_and_goes_on_at_another_controller()
--> anyhow::Result<()> {
+async fn native_and_envoy_load_reports_are_exact_and_survive_a_failover() -> anyhow::Result<()> {
     let mut stage = Stage::start(3).await?;
     stage.heard().await?;
     stage.called(1, 20, 5).await?;
@@ -196,7 +195,7 @@ async fn what_sidecars_report_is_what_was_called_and_goes_on_at_another_controll
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grpc_program_reports_what_it_called() -> anyhow::Result<()> {
+async fn a_proxyless_client_reports_its_load() -> anyhow::Result<()> {
     let often = |config: &mut Value| config["loadReportSeconds"] = json!(1);
     let cluster = Cluster::found_with(1, often).await?;
     let agent = Sidecar::start(&cluster, Plan::caller(NAMESPACE, "program").of(Kind::Grpc)).await?;
@@ -242,8 +241,8 @@ async fn reported(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_has_not_reported_is_named_and_a_viewer_sees_its_namespaces() -> anyhow::Result<()>
-{
+async fn native_and_envoy_reporters_are_listed_and_a_viewer_sees_its_namespaces()
+-> anyhow::Result<()> {
     let stage = Stage::start(1).await?;
     stage.heard().await?;
     let agent = Plan::caller(NAMESPACE, "mute").of(Kind::Grpc);

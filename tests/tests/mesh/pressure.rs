@@ -117,9 +117,21 @@ async fn measured(
     Ok(got)
 }
 
+/// Skips the test without root. The controller is not dumpable, so only root can reset its peak RSS.
+fn can_measure() -> bool {
+    let is_root = rustix::process::geteuid().is_root();
+    if !is_root {
+        maille_tests::tier::skip("measuring the controller's peak memory needs root");
+    }
+    is_root
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_a_client_sends_is_answered_and_bounded_and_the_others_are_served()
 -> anyhow::Result<()> {
+    if !can_measure() {
+        return Ok(());
+    }
     let site = Site::found().await?;
     let mut neighbours = Neighbours::open(&site.cluster).await?;
     head();

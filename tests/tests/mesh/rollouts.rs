@@ -113,7 +113,7 @@ async fn told_all(cluster: &Cluster, program: &Sidecar) -> anyhow::Result<()> {
 
 /// Native clients of the test's at three controllers, a native sidecar, an Envoy and a gRPC program.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_diff_names_the_clients_and_resources_that_are_pushed_afterwards() -> anyhow::Result<()> {
+async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow::Result<()> {
     let cluster = cluster(3).await?;
     let fleet = Fleet::start(&cluster, NAMESPACE, 6, LISTENER, "").await?;
     let apart = Fleet::start(&cluster, "apart", 3, "out/other.shop:80", "").await?;

@@ -105,7 +105,8 @@ async fn hangs_at(cluster: &Cluster, node: &str) -> anyhow::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_root_costs_no_call_and_waits_for_everybody() -> anyhow::Result<()> {
+async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_call()
+-> anyhow::Result<()> {
     let mut cluster = Cluster::found_with(3, |config| config["leafLifetime"] = json!(LEAF)).await?;
     let _native = server(&cluster, Kind::Native, "native").await?;
     let _envoy = server(&cluster, Kind::Envoy, "envoy").await?;

@@ -52,12 +52,7 @@ pub(crate) fn in_a_namespace(test: &str, body: impl Future<Output = anyhow::Resu
             .args(["--net", "sh", "-c", command])
             .output();
         if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-            assert_ne!(
-                std::env::var("CI").as_deref(),
-                Ok("true"),
-                "{command}: {tried:?}"
-            );
-            return eprintln!("SKIPPED: no namespace with `{command}` in it: {tried:?}");
+            return maille_tests::tier::skip(format!("cannot run `{command}` in a namespace"));
         }
     }
     // Built out here, once.

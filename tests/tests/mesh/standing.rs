@@ -48,7 +48,8 @@ pub(crate) async fn until(
 
 /// Two of them wait until somebody has been behind for 30 s: they do it at the same time, each in a mesh of its own.
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_behind_refuses_or_is_away_is_named() -> anyhow::Result<()> {
+async fn lagging_rejecting_or_absent_native_envoy_and_grpc_clients_are_named() -> anyhow::Result<()>
+{
     let sidecar = async |kind: Kind| {
         let outcome = who_is_behind_and_who_is_away_is_named(kind).await;
         outcome.with_context(|| format!("{kind:?}"))

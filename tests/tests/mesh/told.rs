@@ -75,7 +75,7 @@ fn is_route(one: &Value) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_every_kind_of_client_acknowledged_or_refused_is_told() -> anyhow::Result<()> {
+async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow::Result<()> {
     let cluster = Cluster::found(3).await?;
     let told_service = format!("{:#}", service("told", "told", "http"));
     cluster

@@ -292,11 +292,7 @@ impl SmallDisk {
             return Ok(Some(SmallDisk { path }));
         }
         let reason = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "needed in CI: {reason}"
-        );
-        eprintln!("SKIPPED: a small file system cannot be mounted: {reason}");
+        maille_tests::tier::skip(format!("cannot mount a small file system: {reason}"));
         Ok(None)
     }
 }

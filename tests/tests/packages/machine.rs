@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use maille_tests::wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::{build, outcome, run, skipped, there};
+use super::{build, outcome, run, skip, there};
 
 const LIMIT: Duration = Duration::from_secs(60);
 /// Between two calls, so that they leave the processors to what is called.
@@ -226,12 +226,12 @@ async fn booted(directory: &Path) -> Result<Machine, &'static str> {
 #[tokio::test]
 async fn the_redirection_comes_back_after_a_firewall_has_taken_it_away() {
     if !there("iptables") {
-        return skipped("there is no iptables");
+        return skip("there is no iptables");
     }
     let directory = tempfile::tempdir().unwrap();
     let machine = match booted(directory.path()).await {
         Ok(machine) => machine,
-        Err(reason) => return skipped(reason),
+        Err(reason) => return skip(reason),
     };
     machine.run(FIREWALL);
     let is_set = "maille-init --check --mode host --proxy-uid 2740 --dns servers";
@@ -252,7 +252,7 @@ async fn calls_wait_while_systemd_restarts_the_sidecar() {
     let directory = tempfile::tempdir().unwrap();
     let machine = match booted(directory.path()).await {
         Ok(machine) => machine,
-        Err(reason) => return skipped(reason),
+        Err(reason) => return skip(reason),
     };
     machine.run(CONTROLLER);
     machine.until("the controller gives a token", TOKEN).await;

@@ -1,10 +1,6 @@
 //! The Debian packages: what is in them, that they install and go, and that the units and examples in them hold.
 //! `machine` has a systemd run them.
 #![allow(clippy::unwrap_used)]
-#![allow(
-    clippy::print_stderr,
-    reason = "what is skipped is said in the test's output"
-)]
 
 mod machine;
 
@@ -13,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, repository};
+use maille_tests::tier::skip;
 
 /// Every unit that is installed, with the package that brings it.
 const UNITS: [&str; 4] = [
@@ -24,10 +21,6 @@ const UNITS: [&str; 4] = [
 ];
 /// The number by which `maille-init` knows the sidecar.
 const PROXY_UID: &str = "2740";
-
-fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
 
 /// What a command printed; its failure is the test's.
 fn run(command: &mut Command) -> String {
@@ -51,7 +44,7 @@ fn outcome(command: &mut Command) -> Output {
 /// Packages of the binaries that the tests run, by name. Not compressed: nothing is learned from that here.
 fn build(out: &Path) -> BTreeMap<String, PathBuf> {
     let cli = Binaries::get().cli();
-    let script = repository().join("cli/packaging/deb");
+    let script = repository("cli/packaging/deb");
     let printed = run(Command::new(script)
         .arg(cli.parent().unwrap())
         .arg(out)
@@ -65,15 +58,6 @@ fn build(out: &Path) -> BTreeMap<String, PathBuf> {
     named.collect()
 }
 
-/// Says why a test does not run here; where it must, it fails.
-fn skipped(reason: &str) {
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "cannot be skipped in CI: {reason}"
-    );
-    eprintln!("SKIPPED: {reason}");
-}
-
 fn there(program: &str) -> bool {
     Command::new(program).arg("--version").output().is_ok()
 }
@@ -81,7 +65,7 @@ fn there(program: &str) -> bool {
 #[test]
 fn packages_are_whole_and_the_same_every_time() {
     if !there("dpkg-deb") {
-        return skipped("there is no dpkg-deb");
+        return skip("there is no dpkg-deb");
     }
     let directory = tempfile::tempdir().unwrap();
     let packages = build(&directory.path().join("one"));
@@ -125,7 +109,7 @@ fn packages_are_whole_and_the_same_every_time() {
 #[test]
 fn what_is_unpacked_runs_and_its_units_and_examples_hold() {
     if !there("dpkg-deb") {
-        return skipped("there is no dpkg-deb");
+        return skip("there is no dpkg-deb");
     }
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path().join("root");
@@ -240,7 +224,7 @@ fn units_hold(root: &Path) {
         assert_eq!(value(unit, "Before"), "nss-lookup.target");
     }
     if !there("systemd-analyze") {
-        return skipped("there is no systemd-analyze");
+        return skip("there is no systemd-analyze");
     }
     // Of the system's own units only those that others name are looked for.
     let system = Path::new("/lib/systemd/system");
@@ -277,10 +261,10 @@ fn units_hold(root: &Path) {
 #[test]
 fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     if !there("dpkg") {
-        return skipped("there is no dpkg");
+        return skip("there is no dpkg");
     }
     if !rustix::process::geteuid().is_root() {
-        return skipped("packages are installed by root alone");
+        return skip("packages are installed by root alone");
     }
     let directory = tempfile::tempdir().unwrap();
     let packages = build(&directory.path().join("packages"));

@@ -84,6 +84,7 @@ mod tests {
 
     use futures_util::future::{BoxFuture, join_all};
     use tokio::sync::watch;
+    use tokio::task::coop::unconstrained;
     use xds_api::maille::v1::LeaseId;
 
     use super::*;
@@ -124,7 +125,8 @@ mod tests {
         let (gate, task) = Gate::new(agreement.clone(), CancellationToken::new());
         let opens = async {
             gate.read().await.unwrap();
-            let many = join_all((0..200).map(|_| gate.read())).await;
+            // Without the budget's forced yields, all are queued before the gate's task runs again.
+            let many = unconstrained(join_all((0..200).map(|_| gate.read()))).await;
             assert!(many.iter().all(Result::is_ok));
         };
         tokio::select! {

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{EvictParams, PostParams};
 use maille_tests::kubernetes::{Kubernetes, caller, program, server, server_pod};
-use maille_tests::wait;
+use maille_tests::{tier, wait};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -41,9 +41,14 @@ const SPARE: &str = "spare";
 const NEWS_LIMIT: Duration = Duration::from_secs(10);
 /// Between two new pods, while controllers are replaced.
 const ASKED_EVERY: Duration = Duration::from_millis(100);
-/// How long everything of a kind is away.
-const AWAY: Duration = Duration::from_secs(30);
+/// For a restarted sidecar to serve again.
+const RESTART_LIMIT: Duration = Duration::from_secs(30);
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
+
+/// How long controllers are absent or unreachable.
+fn outage() -> Duration {
+    Duration::from_secs(tier::short_or_full(15, 30))
+}
 
 /// What happens to the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -92,12 +97,13 @@ impl Fault {
                 let before = answered(cluster, VICTIM.1).await?;
                 cluster.end("kube-apiserver").await?;
                 kill_process(program(VICTIM.1, "maille-proxy")?, Signal::KILL)?;
-                tokio::time::sleep(4 * AWAY).await;
+                let seconds = tier::short_or_full(50, 120);
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
                 cluster.start_api_server()?;
                 let asked = async || answered(cluster, VICTIM.1).await;
                 let now = wait::patiently("the API server answers", SETTLE_LIMIT, asked).await?;
-                // So many cannot have come after its return.
-                ensure!(now > before + 600, "{now} answers, {before} before");
+                // Half of the requests sent meanwhile: more than can have come after its return.
+                ensure!(now > before + 5 * seconds, "{now} answers, {before} before");
             }
         }
         rolled(cluster).await
@@ -146,16 +152,20 @@ async fn without_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     })
     .await?;
     let before = answered(cluster, VICTIM.1).await?;
-    wait::patiently("a sidecar is back without a controller", AWAY, async || {
-        let now = answered(cluster, VICTIM.1)
-            .await
-            .map_err(|error| error.to_string())?;
-        wait::ensure(now > before + 20, format!("{now} answers, {before} before"))
-    })
+    wait::patiently(
+        "a sidecar is back without a controller",
+        RESTART_LIMIT,
+        async || {
+            let now = answered(cluster, VICTIM.1)
+                .await
+                .map_err(|error| error.to_string())?;
+            wait::ensure(now > before + 20, format!("{now} answers, {before} before"))
+        },
+    )
     .await?;
     // Only until it was back may it have cost anything.
     let lost = missed(&cluster.counted(SHOP, VICTIM.1).await?)?;
-    tokio::time::sleep(AWAY).await;
+    tokio::time::sleep(outage()).await;
     let later = missed(&cluster.counted(SHOP, VICTIM.1).await?)?;
     ensure!(later == lost, "{} calls failed behind it", later - lost);
     scale(cluster, "3").await?;
@@ -174,6 +184,8 @@ async fn scale(cluster: &Kubernetes, replicas: &str) -> anyhow::Result<()> {
     ];
     cluster.kubectl(&scale).await?;
     if replicas.ends_with('0') {
+        // After an outage of the API server, the watches of the controller manager and the kubelet
+        // back off for up to a minute, and once more if they have to list again.
         let gone = [
             "-n",
             SYSTEM,
@@ -181,7 +193,7 @@ async fn scale(cluster: &Kubernetes, replicas: &str) -> anyhow::Result<()> {
             "--for=delete",
             "pod",
             "--all",
-            "--timeout=60s",
+            "--timeout=180s",
         ];
         cluster.kubectl(&gone).await?;
     }
@@ -243,7 +255,7 @@ async fn silence(cluster: &Kubernetes) -> anyhow::Result<()> {
         rule("-I", chain).await?;
     }
     let replaced = replace(cluster).await;
-    tokio::time::sleep(AWAY).await;
+    tokio::time::sleep(outage()).await;
     for chain in ["INPUT", "OUTPUT"] {
         rule("-D", chain).await?;
     }

@@ -55,7 +55,7 @@ async fn streams(cluster: &mut Cluster) -> anyhow::Result<Vec<u32>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_of_every_kind_move_to_the_controllers_that_have_few() -> anyhow::Result<()> {
+async fn native_and_envoy_clients_move_to_the_controllers_that_have_few() -> anyhow::Result<()> {
     let above = |config: &mut Value| config["moveStreamsAbove"] = json!(ABOVE);
     let mut cluster = Cluster::found_with(3, above).await?;
     let app = format!("{:#}", service("app", "app", "http"));

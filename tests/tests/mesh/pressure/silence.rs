@@ -12,7 +12,7 @@ use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::type_url::TypeUrl;
 
 use super::neighbours::Neighbours;
-use super::{Site, head, measured};
+use super::{Site, can_measure, head, measured};
 
 /// A minute of patience, a look every ten seconds, five to leave, and a busy machine.
 const READS_NOTHING: Duration = Duration::from_secs(100);
@@ -82,6 +82,9 @@ async fn stops(site: &Site) -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_reads_nothing_loses_its_connection() -> anyhow::Result<()> {
+    if !can_measure() {
+        return Ok(());
+    }
     let site = Site::found().await?;
     let mut neighbours = Neighbours::open(&site.cluster).await?;
     head();
