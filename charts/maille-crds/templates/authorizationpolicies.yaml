@@ -1,4 +1,4 @@
-# Made from the tables in controller/src/language; `MAILLE_REFERENCE=write cargo test -p maille-controller definitions` makes it anew.
+# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -42,9 +42,10 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Who may call what. A denial that matches refuses. Then, where any policy that
-          allows holds for the port, one of its rules must match. Plain text has no identity
-          and matches no rule that names one.
+          Controls which clients may call which workloads. Deny policies are evaluated
+          first, and any match denies the request. Then, if any Allow policy applies to the
+          port, one of its rules must match. Plaintext clients have no identity and match no
+          rule that names one.
         properties:
           apiVersion:
             type: string
@@ -55,29 +56,29 @@ spec:
           spec:
             properties:
               action:
-                description: "What a match does. Where it is absent: `Allow`."
+                description: "The action to take when a rule matches. Default: `Allow`."
                 enum:
                 - Allow
                 - Deny
                 type: string
               audit:
-                description: "A rehearsal: whom the policy would refuse is let through, counted, and named in the access log. Where it is absent: `false`."
+                description: "Audit mode. Traffic that the policy would deny is allowed, counted and recorded in the access log. Default: `false`."
                 type: boolean
               rules:
-                description: "Alternatives. A rule `{}` matches anything. Where it is absent: no match: `Allow` allows nothing, `Deny` denies nothing."
+                description: "The policy matches if any rule matches. An empty rule (`{}`) matches everything. Default: none (`Allow` allows nothing, `Deny` denies nothing)."
                 items:
                   properties:
                     from:
-                      description: "Callers; alternatives. Where it is absent: anybody, plain text too."
+                      description: "The clients to match. Any one entry must match. Default: any client, including plaintext clients."
                       items:
                         properties:
                           identities:
-                            description: "SPIFFE ids, exact or with one `*` at the end. Where it is absent: any."
+                            description: "Client SPIFFE IDs, exact or with one trailing `*`. Default: any."
                             items:
                               type: string
                             type: array
                           namespaces:
-                            description: "Namespaces of the caller's identity. Where it is absent: any."
+                            description: "Namespaces of the client's identity. Default: any."
                             items:
                               maxLength: 63
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -86,25 +87,25 @@ spec:
                         type: object
                       type: array
                     to:
-                      description: "What is called; alternatives. Where it is absent: anything."
+                      description: "The operations to match. Any one entry must match. Default: any operation."
                       items:
                         properties:
                           methods:
-                            description: "HTTP methods. On an opaque connection a rule with methods or paths matches only if it denies. Where it is absent: all."
+                            description: "HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny` policy. Default: all."
                             items:
                               maxLength: 64
                               pattern: ^[-!#$%&'*+.^_`|~0-9A-Z]+$
                               type: string
                             type: array
                           paths:
-                            description: "Paths, exact or with one `*` at the end. Where it is absent: all."
+                            description: "Request paths, exact or with one trailing `*`. Default: all."
                             items:
                               maxLength: 4096
                               pattern: ^(/.*|\*)$
                               type: string
                             type: array
                           ports:
-                            description: "The workload's ports, not the Service's. Where it is absent: all."
+                            description: "Ports of the workload, not of the Service. Default: all."
                             items:
                               maximum: 65535
                               minimum: 1
@@ -115,36 +116,36 @@ spec:
                   type: object
                 type: array
               selector:
-                description: "Workloads by labels; not together with `targetRef`. Where it is absent: every workload of the namespace."
+                description: "Selects workloads by label. Mutually exclusive with `targetRef`. Default: all workloads in the namespace."
                 properties:
                   matchLabels:
                     additionalProperties:
                       type: string
-                    description: Labels that must all be there.
+                    description: Labels that a workload must all have.
                     type: object
                 required:
                 - matchLabels
                 type: object
               targetRef:
-                description: "The workloads behind a Service, on the ports that it targets. Where it is absent: every workload of the namespace."
+                description: "Selects the workloads behind a Service, on the Service's target ports. Default: all workloads in the namespace."
                 properties:
                   group:
-                    description: "The core group. Where it is absent: core."
+                    description: "The API group. Only the core group is supported. Default: core."
                     enum:
                     - ""
                     type: string
                   kind:
-                    description: "The one kind that may be named. Where it is absent: `Service`."
+                    description: "The kind of the target. Only `Service` is supported. Default: `Service`."
                     enum:
                     - Service
                     type: string
                   name:
-                    description: A Service in the policy's namespace.
+                    description: The name of a Service in the policy's namespace.
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   port:
-                    description: "One port of it. Where it is absent: all its ports."
+                    description: "Restricts the policy to one port of the Service. Default: all ports."
                     maximum: 65535
                     minimum: 1
                     type: integer
@@ -153,7 +154,7 @@ spec:
                 type: object
             type: object
           status:
-            description: What has become of it; written by the mesh.
+            description: The observed state of the resource, written by the controller.
             properties:
               conditions:
                 items:
@@ -162,14 +163,14 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: What is wrong and what to do.
+                      description: A description of the problem and how to fix it.
                       type: string
                     observedGeneration:
-                      description: Which version of the object it speaks of.
+                      description: The generation of the resource that this condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, in a word.
+                      description: A machine-readable reason for the status.
                       type: string
                     status:
                       enum:
@@ -178,7 +179,7 @@ spec:
                       - Unknown
                       type: string
                     type:
-                      description: "`Accepted`: whether the mesh has it as it is written. `Live`: whether every proxy has acknowledged it."
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
                       type: string
                   required:
                   - type
@@ -196,7 +197,7 @@ spec:
         - spec
         type: object
         x-kubernetes-validations:
-        - message: selector and targetRef exclude each other; keep one
+        - message: selector and targetRef are mutually exclusive; remove one
           rule: "!(has(self.spec.selector) && has(self.spec.targetRef))"
     served: true
     storage: true

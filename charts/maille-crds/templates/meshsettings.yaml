@@ -1,4 +1,4 @@
-# Made from the tables in controller/src/language; `MAILLE_REFERENCE=write cargo test -p maille-controller definitions` makes it anew.
+# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -35,7 +35,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: What holds for the whole mesh. There is one, named `default`.
+        description: Mesh-wide settings. A mesh has one MeshSettings, named `default`.
         properties:
           apiVersion:
             type: string
@@ -46,21 +46,21 @@ spec:
           spec:
             properties:
               accessLog:
-                description: "What sidecars write to standard output of each request and each opaque connection that comes in. Where it is absent: none."
+                description: "Access logging. Sidecars log each inbound request and opaque connection to standard output. Default: none."
                 properties:
                   format:
-                    description: "How a line looks. Where it is absent: `none`."
+                    description: "The access log format. `none` disables the log. Default: `none`."
                     enum:
                     - none
                     - apache
                     - json
                     type: string
                   overrides:
-                    description: "Parts of the mesh with a log of their own; labels win over namespace, and what a Workload or a pod says of itself over both. Where it is absent: none."
+                    description: "Formats for parts of the mesh. An override with labels takes precedence over one for a whole namespace. A setting on a Workload or pod takes precedence over both. Default: none."
                     items:
                       properties:
                         format:
-                          description: What holds there.
+                          description: The format for the selected workloads.
                           enum:
                           - none
                           - apache
@@ -69,10 +69,10 @@ spec:
                         matchLabels:
                           additionalProperties:
                             type: string
-                          description: "Workloads in it by labels. Where it is absent: all its workloads."
+                          description: "Restricts the override to workloads with these labels. Default: all workloads in the namespace."
                           type: object
                         namespace:
-                          description: The namespace.
+                          description: The namespace to which the override applies.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
@@ -83,25 +83,25 @@ spec:
                     type: array
                 type: object
               defaultAuthorization:
-                description: "What becomes of calls to ports for which no AuthorizationPolicy says `Allow`; `Audit` lets them through and counts what `Deny` would refuse. Where it is absent: `Allow`."
+                description: "The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the traffic and counts what `Deny` would reject. Default: `Allow`."
                 enum:
                 - Allow
                 - Audit
                 - Deny
                 type: string
               defaults:
-                description: "What holds where no TrafficPolicy says otherwise. Where it is absent: as in TrafficPolicy."
+                description: "Default traffic settings, used unless a TrafficPolicy overrides them. Default: see TrafficPolicy."
                 properties:
                   balancer:
-                    description: "How an endpoint is chosen. Where it is absent: `peakEwma`."
+                    description: "The load balancing algorithm. Default: `peakEwma`."
                     properties:
                       hashHeader:
-                        description: "For `ringHash` and `maglev`: the request header that is hashed. Where it is absent: the client's address."
+                        description: "The request header to hash, for `ringHash` and `maglev`. Default: the client's address."
                         maxLength: 256
                         pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
                         type: string
                       type:
-                        description: "`peakEwma` and `leastRequest` take the better of two random endpoints; `ringHash` and `maglev` keep a client at one endpoint. Where it is absent: `peakEwma`."
+                        description: "The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint. Default: `peakEwma`."
                         enum:
                         - peakEwma
                         - leastRequest
@@ -111,88 +111,92 @@ spec:
                         type: string
                     type: object
                   connectTimeout:
-                    description: "For a TCP connect and the handshake. Where it is absent: 1s."
+                    description: "The timeout for the TCP connection and the handshake. Default: 1s."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   ejection:
-                    description: "When an endpoint that fails is left out for a while. Where it is absent: off."
+                    description: "Outlier detection: temporarily ejects failing endpoints from load balancing. Default: off."
                     properties:
                       baseTime:
-                        description: "The first time out; it grows with each ejection. Where it is absent: 30s, or `maxTime` where that is shorter."
+                        description: "The duration of the first ejection. It grows with each further ejection. Default: 30s, or `maxTime` if that is shorter."
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       consecutiveErrors:
-                        description: Failures in a row (5xx or connection errors); 0 turns ejection off.
+                        description: >-
+                          The number of consecutive failures (5xx responses or connection errors) that
+                          ejects an endpoint. 0 disables ejection.
                         maximum: 1000
                         minimum: 0
                         type: integer
                       interval:
-                        description: "Between two looks at who may come back. Where it is absent: 10s."
+                        description: "Each interval without an ejection shortens the endpoint's next ejection by one `baseTime`. Default: 10s."
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       maxPercent:
-                        description: "At most this share of the endpoints is out. Where it is absent: 50."
+                        description: "The maximum percentage of endpoints that can be ejected at once. Default: 50."
                         maximum: 100
                         minimum: 0
                         type: integer
                       maxTime:
-                        description: "The longest time out. Where it is absent: 5m, or `baseTime` where that is longer."
+                        description: "The maximum duration of an ejection. Default: 5m, or `baseTime` if that is longer."
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                     required:
                     - consecutiveErrors
                     type: object
                   limits:
-                    description: "What one proxy may have open to the Service. Where it is absent: none."
+                    description: "Circuit breaker limits on each proxy's connections and requests to the Service. Default: none."
                     properties:
                       maxConnections:
-                        description: "Connections. Where it is absent: none."
+                        description: "The maximum number of connections. Default: none."
                         maximum: 1000000
                         minimum: 1
                         type: integer
                       maxPendingRequests:
-                        description: "Requests that wait for a connection. Where it is absent: none."
+                        description: "The maximum number of requests waiting for a connection. Default: none."
                         maximum: 1000000
                         minimum: 1
                         type: integer
                       maxRequests:
-                        description: "Requests in flight. Where it is absent: none."
+                        description: "The maximum number of requests in flight. Default: none."
                         maximum: 1000000
                         minimum: 1
                         type: integer
                     type: object
                   retries:
-                    description: "When a failed attempt is made again. Without it, a native sidecar makes GET, HEAD, OPTIONS and TRACE once more where the exchange broke off before an answer. Where it is absent: off."
+                    description: "The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE requests once if the connection or stream fails before a response arrives. Default: off."
                     properties:
                       attempts:
-                        description: Retries after the first attempt; 0 turns them off.
+                        description: The maximum number of retries after the first attempt. 0 disables retries.
                         maximum: 10
                         minimum: 0
                         type: integer
                       backoff:
-                        description: "The pause before a retry, doubled each time, with full jitter. Where it is absent: 25ms, at most 250ms."
+                        description: "Exponential backoff between retries: the delay doubles each time, with full jitter. Default: 25ms, at most 250ms."
                         properties:
                           base:
-                            description: Before the first retry.
+                            description: The delay before the first retry.
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                           max:
-                            description: "The longest pause. Where it is absent: ten times `base`."
+                            description: "The maximum delay. Default: ten times `base`."
                             pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                             type: string
                         required:
                         - base
                         type: object
                       budget:
-                        description: "What retries may cost. Where it is absent: 20 %, at least 3 at a time."
+                        description: "The retry budget, which limits concurrent retries. Default: 20%, and at least 3 concurrent retries."
                         properties:
                           minConcurrency:
-                            description: "Retries that may run whatever the share. Where it is absent: 3."
+                            description: "The number of concurrent retries allowed regardless of `percent`. Default: 3."
                             maximum: 10000
                             minimum: 0
                             type: integer
                           percent:
-                            description: Retries in flight, as a share of the requests in flight.
+                            description: >-
+                              The maximum number of retries in flight, as a percentage of the requests in
+                              flight.
                             maximum: 100
                             minimum: 0
                             type: integer
@@ -200,16 +204,16 @@ spec:
                         - percent
                         type: object
                       "on":
-                        description: "What counts as a failure that may be tried again; a number is a status code. Where it is absent: connect-failure, refused-stream, gateway-error."
+                        description: "The conditions that trigger a retry. A number is an HTTP status code. Default: connect-failure, refused-stream, gateway-error."
                         items:
                           x-kubernetes-int-or-string: true
                         type: array
                       perTryTimeout:
-                        description: "For one attempt. Where it is absent: none."
+                        description: "The timeout for one attempt. Default: none."
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       "true":
-                        description: The same as `on`, which is `true` where it has no quotes.
+                        description: Alias of `on`, which YAML 1.1 parsers read as `true` when it is not quoted.
                         items:
                           x-kubernetes-int-or-string: true
                         type: array
@@ -217,57 +221,57 @@ spec:
                     - attempts
                     type: object
                   timeout:
-                    description: "For a whole request, retries included; a route's own wins. `0s` means none. Where it is absent: none."
+                    description: "The timeout for the whole request, including retries. A route's timeout takes precedence. `0s` disables the timeout. Default: none."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                 type: object
               dns:
-                description: "Names. Where it is absent: as below."
+                description: "DNS settings. Default: the defaults of its fields."
                 properties:
                   ttl:
-                    description: "How long a resolver may keep an answer; up to 1h. Where it is absent: 5s."
+                    description: "The time to live of DNS responses, up to 1h. Default: 5s."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                 type: object
               identity:
-                description: "Certificates. Where it is absent: as below."
+                description: "Workload certificate settings. Default: the defaults of its fields."
                 properties:
                   leafLifetime:
-                    description: "How long a workload's certificate lives; 10m to 48h. Where it is absent: 24h."
+                    description: "The lifetime of workload certificates, from 10m to 48h. Default: 24h."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                 type: object
               mtls:
-                description: "Whether plain text is accepted. Where it is absent: permissive."
+                description: "The mutual TLS (mTLS) mode, which controls whether plaintext is accepted. Default: permissive."
                 properties:
                   mode:
-                    description: "`Strict` refuses plain text. Where it is absent: `Permissive`."
+                    description: "The mesh-wide mode. `Strict` rejects plaintext. Default: `Permissive`."
                     enum:
                     - Permissive
                     - Strict
                     type: string
                   overrides:
-                    description: "Parts of the mesh with a mode of their own; the most exact wins: ports over labels over namespace. Where it is absent: none."
+                    description: "Modes for parts of the mesh. The most specific override wins: ports, then labels, then namespace. Default: none."
                     items:
                       properties:
                         matchLabels:
                           additionalProperties:
                             type: string
-                          description: "Workloads in it by labels. Where it is absent: all its workloads."
+                          description: "Restricts the override to workloads with these labels. Default: all workloads in the namespace."
                           type: object
                         mode:
-                          description: What holds there.
+                          description: The mode for the selected workloads and ports.
                           enum:
                           - Permissive
                           - Strict
                           type: string
                         namespace:
-                          description: The namespace.
+                          description: The namespace to which the override applies.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         ports:
-                          description: "Ports of them. Where it is absent: all their ports."
+                          description: "Restricts the override to these workload ports. Default: all ports."
                           items:
                             maximum: 65535
                             minimum: 1
@@ -280,18 +284,18 @@ spec:
                     type: array
                 type: object
               vipRange:
-                description: "Where virtual IPs come from. Where it is absent: as below."
+                description: "The ranges from which virtual IPs are allocated. Default: the defaults of its fields."
                 properties:
                   v4:
-                    description: "At least 256 addresses (a /24). Where it is absent: `240.0.0.0/4`."
+                    description: "The IPv4 range, with at least 256 addresses (a /24). Default: `240.0.0.0/4`."
                     type: string
                   v6:
-                    description: "At least 65,536 addresses (a /112). Where it is absent: `fd4d:6169:6c6c:65::/64`."
+                    description: "The IPv6 range, with at least 65,536 addresses (a /112). Default: `fd4d:6169:6c6c:65::/64`."
                     type: string
                 type: object
             type: object
           status:
-            description: What has become of it; written by the mesh.
+            description: The observed state of the resource, written by the controller.
             properties:
               conditions:
                 items:
@@ -300,14 +304,14 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: What is wrong and what to do.
+                      description: A description of the problem and how to fix it.
                       type: string
                     observedGeneration:
-                      description: Which version of the object it speaks of.
+                      description: The generation of the resource that this condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, in a word.
+                      description: A machine-readable reason for the status.
                       type: string
                     status:
                       enum:
@@ -316,7 +320,7 @@ spec:
                       - Unknown
                       type: string
                     type:
-                      description: "`Accepted`: whether the mesh has it as it is written. `Live`: whether every proxy has acknowledged it."
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
                       type: string
                   required:
                   - type
@@ -334,7 +338,7 @@ spec:
         - spec
         type: object
         x-kubernetes-validations:
-        - message: there is one MeshSettings; its name is default
+        - message: the MeshSettings resource must be named default
           rule: self.metadata.name == 'default'
     served: true
     storage: true

@@ -1,4 +1,4 @@
-# Made from the tables in controller/src/language; `MAILLE_REFERENCE=write cargo test -p maille-controller definitions` makes it anew.
+# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -35,7 +35,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "How a Service is called: balancing, retries, timeouts, ejection, limits. What it leaves out is as `MeshSettings.spec.defaults` has it. A policy for one port wins over one for all ports."
+        description: "Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port takes precedence over a policy for all ports."
         properties:
           apiVersion:
             type: string
@@ -46,15 +46,15 @@ spec:
           spec:
             properties:
               balancer:
-                description: "How an endpoint is chosen. Where it is absent: `peakEwma`."
+                description: "The load balancing algorithm. Default: `peakEwma`."
                 properties:
                   hashHeader:
-                    description: "For `ringHash` and `maglev`: the request header that is hashed. Where it is absent: the client's address."
+                    description: "The request header to hash, for `ringHash` and `maglev`. Default: the client's address."
                     maxLength: 256
                     pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
                     type: string
                   type:
-                    description: "`peakEwma` and `leastRequest` take the better of two random endpoints; `ringHash` and `maglev` keep a client at one endpoint. Where it is absent: `peakEwma`."
+                    description: "The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints. `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint. Default: `peakEwma`."
                     enum:
                     - peakEwma
                     - leastRequest
@@ -64,88 +64,92 @@ spec:
                     type: string
                 type: object
               connectTimeout:
-                description: "For a TCP connect and the handshake. Where it is absent: 1s."
+                description: "The timeout for the TCP connection and the handshake. Default: 1s."
                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                 type: string
               ejection:
-                description: "When an endpoint that fails is left out for a while. Where it is absent: off."
+                description: "Outlier detection: temporarily ejects failing endpoints from load balancing. Default: off."
                 properties:
                   baseTime:
-                    description: "The first time out; it grows with each ejection. Where it is absent: 30s, or `maxTime` where that is shorter."
+                    description: "The duration of the first ejection. It grows with each further ejection. Default: 30s, or `maxTime` if that is shorter."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   consecutiveErrors:
-                    description: Failures in a row (5xx or connection errors); 0 turns ejection off.
+                    description: >-
+                      The number of consecutive failures (5xx responses or connection errors) that
+                      ejects an endpoint. 0 disables ejection.
                     maximum: 1000
                     minimum: 0
                     type: integer
                   interval:
-                    description: "Between two looks at who may come back. Where it is absent: 10s."
+                    description: "Each interval without an ejection shortens the endpoint's next ejection by one `baseTime`. Default: 10s."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   maxPercent:
-                    description: "At most this share of the endpoints is out. Where it is absent: 50."
+                    description: "The maximum percentage of endpoints that can be ejected at once. Default: 50."
                     maximum: 100
                     minimum: 0
                     type: integer
                   maxTime:
-                    description: "The longest time out. Where it is absent: 5m, or `baseTime` where that is longer."
+                    description: "The maximum duration of an ejection. Default: 5m, or `baseTime` if that is longer."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                 required:
                 - consecutiveErrors
                 type: object
               limits:
-                description: "What one proxy may have open to the Service. Where it is absent: none."
+                description: "Circuit breaker limits on each proxy's connections and requests to the Service. Default: none."
                 properties:
                   maxConnections:
-                    description: "Connections. Where it is absent: none."
+                    description: "The maximum number of connections. Default: none."
                     maximum: 1000000
                     minimum: 1
                     type: integer
                   maxPendingRequests:
-                    description: "Requests that wait for a connection. Where it is absent: none."
+                    description: "The maximum number of requests waiting for a connection. Default: none."
                     maximum: 1000000
                     minimum: 1
                     type: integer
                   maxRequests:
-                    description: "Requests in flight. Where it is absent: none."
+                    description: "The maximum number of requests in flight. Default: none."
                     maximum: 1000000
                     minimum: 1
                     type: integer
                 type: object
               retries:
-                description: "When a failed attempt is made again. Without it, a native sidecar makes GET, HEAD, OPTIONS and TRACE once more where the exchange broke off before an answer. Where it is absent: off."
+                description: "The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE requests once if the connection or stream fails before a response arrives. Default: off."
                 properties:
                   attempts:
-                    description: Retries after the first attempt; 0 turns them off.
+                    description: The maximum number of retries after the first attempt. 0 disables retries.
                     maximum: 10
                     minimum: 0
                     type: integer
                   backoff:
-                    description: "The pause before a retry, doubled each time, with full jitter. Where it is absent: 25ms, at most 250ms."
+                    description: "Exponential backoff between retries: the delay doubles each time, with full jitter. Default: 25ms, at most 250ms."
                     properties:
                       base:
-                        description: Before the first retry.
+                        description: The delay before the first retry.
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       max:
-                        description: "The longest pause. Where it is absent: ten times `base`."
+                        description: "The maximum delay. Default: ten times `base`."
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                     required:
                     - base
                     type: object
                   budget:
-                    description: "What retries may cost. Where it is absent: 20 %, at least 3 at a time."
+                    description: "The retry budget, which limits concurrent retries. Default: 20%, and at least 3 concurrent retries."
                     properties:
                       minConcurrency:
-                        description: "Retries that may run whatever the share. Where it is absent: 3."
+                        description: "The number of concurrent retries allowed regardless of `percent`. Default: 3."
                         maximum: 10000
                         minimum: 0
                         type: integer
                       percent:
-                        description: Retries in flight, as a share of the requests in flight.
+                        description: >-
+                          The maximum number of retries in flight, as a percentage of the requests in
+                          flight.
                         maximum: 100
                         minimum: 0
                         type: integer
@@ -153,16 +157,16 @@ spec:
                     - percent
                     type: object
                   "on":
-                    description: "What counts as a failure that may be tried again; a number is a status code. Where it is absent: connect-failure, refused-stream, gateway-error."
+                    description: "The conditions that trigger a retry. A number is an HTTP status code. Default: connect-failure, refused-stream, gateway-error."
                     items:
                       x-kubernetes-int-or-string: true
                     type: array
                   perTryTimeout:
-                    description: "For one attempt. Where it is absent: none."
+                    description: "The timeout for one attempt. Default: none."
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                     type: string
                   "true":
-                    description: The same as `on`, which is `true` where it has no quotes.
+                    description: Alias of `on`, which YAML 1.1 parsers read as `true` when it is not quoted.
                     items:
                       x-kubernetes-int-or-string: true
                     type: array
@@ -170,25 +174,25 @@ spec:
                 - attempts
                 type: object
               targetRef:
-                description: The Service that it is for.
+                description: The Service to which the policy applies.
                 properties:
                   group:
-                    description: "The core group. Where it is absent: core."
+                    description: "The API group. Only the core group is supported. Default: core."
                     enum:
                     - ""
                     type: string
                   kind:
-                    description: "The one kind that may be named. Where it is absent: `Service`."
+                    description: "The kind of the target. Only `Service` is supported. Default: `Service`."
                     enum:
                     - Service
                     type: string
                   name:
-                    description: A Service in the policy's namespace.
+                    description: The name of a Service in the policy's namespace.
                     maxLength: 63
                     pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                     type: string
                   port:
-                    description: "One port of it. Where it is absent: all its ports."
+                    description: "Restricts the policy to one port of the Service. Default: all ports."
                     maximum: 65535
                     minimum: 1
                     type: integer
@@ -196,14 +200,14 @@ spec:
                 - name
                 type: object
               timeout:
-                description: "For a whole request, retries included; a route's own wins. `0s` means none. Where it is absent: none."
+                description: "The timeout for the whole request, including retries. A route's timeout takes precedence. `0s` disables the timeout. Default: none."
                 pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                 type: string
             required:
             - targetRef
             type: object
           status:
-            description: What has become of it; written by the mesh.
+            description: The observed state of the resource, written by the controller.
             properties:
               conditions:
                 items:
@@ -212,14 +216,14 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: What is wrong and what to do.
+                      description: A description of the problem and how to fix it.
                       type: string
                     observedGeneration:
-                      description: Which version of the object it speaks of.
+                      description: The generation of the resource that this condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, in a word.
+                      description: A machine-readable reason for the status.
                       type: string
                     status:
                       enum:
@@ -228,7 +232,7 @@ spec:
                       - Unknown
                       type: string
                     type:
-                      description: "`Accepted`: whether the mesh has it as it is written. `Live`: whether every proxy has acknowledged it."
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
                       type: string
                   required:
                   - type

@@ -1,4 +1,4 @@
-# Made from the tables in controller/src/language; `MAILLE_REFERENCE=write cargo test -p maille-controller definitions` makes it anew.
+# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -36,9 +36,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          A program on a host. Its labels join those of the sidecar that registers under
-          the same name, and win over them. With addresses and without a sidecar it is an
-          endpoint in plain text.
+          An application on a host. Its labels are merged with those of the sidecar that
+          registers under the same name, and take precedence. A Workload that has addresses
+          but no sidecar is a plaintext endpoint.
         properties:
           apiVersion:
             type: string
@@ -49,26 +49,26 @@ spec:
           spec:
             properties:
               accessLog:
-                description: "What its sidecar writes to standard output of each request and each opaque connection that comes in. Where it is absent: as in MeshSettings."
+                description: "The access log format. The sidecar logs each inbound request and opaque connection to standard output. Default: see MeshSettings."
                 enum:
                 - none
                 - apache
                 - json
                 type: string
               addresses:
-                description: "Where it is reached in plain text while no sidecar has registered it. Where it is absent: only through its sidecar."
+                description: "Addresses at which the workload is reached in plaintext while no sidecar has registered it. Default: none (reachable only through its sidecar)."
                 items:
                   type: string
                 type: array
               locality:
-                description: "Where it is; near endpoints are preferred. Where it is absent: none."
+                description: "The locality of the workload. Clients prefer nearby endpoints. Default: none."
                 type: string
               ports:
-                description: "What it listens on. Where it is absent: any."
+                description: "The ports that the workload listens on. Default: any."
                 items:
                   properties:
                     appProtocol:
-                      description: "What is spoken. Where it is absent: found by detection."
+                      description: "The application protocol. Default: detected automatically."
                       enum:
                       - http
                       - http2
@@ -81,12 +81,12 @@ spec:
                       - kubernetes.io/wss
                       type: string
                     name:
-                      description: "What a Service's `targetPort` may name. Where it is absent: none."
+                      description: "The port name, which a Service's `targetPort` can refer to. Default: none."
                       maxLength: 15
                       pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                       type: string
                     port:
-                      description: Its number.
+                      description: The port number.
                       maximum: 65535
                       minimum: 1
                       type: integer
@@ -95,32 +95,32 @@ spec:
                   type: object
                 type: array
               serviceAccount:
-                description: "The service account that its sidecar's identity must have. Where it is absent: any."
+                description: "The service account that its sidecar's identity must have. Default: any."
                 maxLength: 253
                 pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                 type: string
               upstreams:
-                description: "Explicit listeners of its sidecar, for hosts without redirection. Where it is absent: none."
+                description: "Explicit outbound listeners of the sidecar, for hosts without traffic redirection. Default: none."
                 items:
                   properties:
                     listen:
-                      description: A loopback address of the host with a port.
+                      description: The loopback address and port to listen on.
                       type: string
                     service:
-                      description: Where it leads.
+                      description: The Service to which connections are forwarded.
                       properties:
                         name:
-                          description: The Service.
+                          description: The name of the Service.
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         namespace:
-                          description: "Where that Service lives. Where it is absent: the workload's."
+                          description: "The namespace of the Service. Default: the workload's namespace."
                           maxLength: 63
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         port:
-                          description: A port of that Service.
+                          description: A port of the Service.
                           maximum: 65535
                           minimum: 1
                           type: integer
@@ -135,7 +135,7 @@ spec:
                 type: array
             type: object
           status:
-            description: What has become of it; written by the mesh.
+            description: The observed state of the resource, written by the controller.
             properties:
               conditions:
                 items:
@@ -144,14 +144,14 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: What is wrong and what to do.
+                      description: A description of the problem and how to fix it.
                       type: string
                     observedGeneration:
-                      description: Which version of the object it speaks of.
+                      description: The generation of the resource that this condition describes.
                       format: int64
                       type: integer
                     reason:
-                      description: Why, in a word.
+                      description: A machine-readable reason for the status.
                       type: string
                     status:
                       enum:
@@ -160,7 +160,7 @@ spec:
                       - Unknown
                       type: string
                     type:
-                      description: "`Accepted`: whether the mesh has it as it is written. `Live`: whether every proxy has acknowledged it."
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
                       type: string
                   required:
                   - type

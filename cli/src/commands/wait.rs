@@ -64,7 +64,7 @@ pub(super) async fn until_live(cluster: &Cluster, index: u64, limit: Duration) -
 fn refused(proxy: &api::Proxy) -> Failure {
     let message = format!("{} rejected the change: {}", proxy.node, proxy.last_nack);
     Failure::new(Exit::Failed, message).next(
-        "the proxy keeps its previous configuration; fix the objects and apply again, or revert the change; see `maille proxies`",
+        "the proxy keeps its previous configuration; if the error names an object, fix the object or revert its last change; see `maille proxies`",
     )
 }
 
@@ -86,7 +86,7 @@ fn refused_unseen(count: u32) -> Failure {
         _ => format!("{count} proxies that you cannot view rejected the change"),
     };
     Failure::new(Exit::Failed, message).next(
-        "fix the objects and apply again, or revert the change; a user who can view all namespaces can see the error with `maille proxies`",
+        "the previous configuration stays in effect there; ask a user who can view all namespaces to read the error with `maille proxies`",
     )
 }
 

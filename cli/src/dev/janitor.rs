@@ -86,9 +86,11 @@ async fn end_all(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
             return Ok(());
         }
         if Instant::now() > deadline {
+            let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
             return Err(Failure::failed(format!(
-                "processes {pids:?} of run {} did not exit",
-                run.id()
+                "some processes of run {} did not exit: {}",
+                run.id(),
+                pids.join(", ")
             )));
         }
         end(&pids);

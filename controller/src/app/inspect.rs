@@ -38,10 +38,11 @@ pub(super) fn inspect(file: &Path, output: Output) -> Result<String, Failure> {
         action: "read the snapshot",
         source,
     };
-    let snapshot = SnapshotFile::open(file).map_err(|failure| refused(failure.into()))?;
+    let snapshot =
+        SnapshotFile::open(file).map_err(|failure| refused(failure.for_backup().into()))?;
     let chunks = snapshot
         .chunks()
-        .map_err(|failure| refused(failure.into()))?;
+        .map_err(|failure| refused(failure.for_backup().into()))?;
     let body: Vec<u8> = chunks
         .iter()
         .flat_map(|chunk| chunk.iter().copied())

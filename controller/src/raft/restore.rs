@@ -90,7 +90,11 @@ pub fn restore(
     check: impl FnOnce(&State) -> Result<(), String>,
 ) -> Result<Restored, RaftError> {
     let media: Arc<dyn Media> = Arc::new(Disk);
-    let file = SnapshotFile::open(snapshot)?;
+    let unreadable = |error: StoreError| match error.for_backup() {
+        StoreError::Refused(text) => RaftError::Refused(text),
+        other => RaftError::Store(other),
+    };
+    let file = SnapshotFile::open(snapshot).map_err(unreadable)?;
     let from_cluster = file.header().cluster.clone();
     if from_cluster == cluster {
         let text = format!(
@@ -100,7 +104,7 @@ pub fn restore(
         );
         return Err(RaftError::Refused(text));
     }
-    let body = file.chunks()?.concat();
+    let body = file.chunks().map_err(unreadable)?.concat();
     let old = State::decode(Cursor::new(body))
         .map_err(|error| RaftError::Refused(format!("cannot read the snapshot: {error}")))?;
     check(&old).map_err(RaftError::Refused)?;

@@ -89,6 +89,19 @@ impl StoreError {
         }
     }
 
+    /// Adapts the error to a backup file: the advice for a corrupt data directory does not apply.
+    #[must_use]
+    pub fn for_backup(self) -> Self {
+        match self {
+            Self::Damaged { path, what } => Self::Refused(format!(
+                "{} is corrupt: {what}. Nothing was changed. Copy the file again, or use another \
+                 backup",
+                path.display()
+            )),
+            other => other,
+        }
+    }
+
     /// Whether the system said that there is no room.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)

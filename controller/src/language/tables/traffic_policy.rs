@@ -157,7 +157,7 @@ pub(super) const EJECTION: &[Field] = &[
         "interval",
         Shape::Duration,
         "10s",
-        "How often ejected endpoints are checked for return to load balancing.",
+        "Each interval without an ejection shortens the endpoint's next ejection by one `baseTime`.",
     ),
     optional(
         "baseTime",
