@@ -19,7 +19,6 @@ pub mod http_get;
 pub mod sibling;
 
 pub mod plugin;
-pub mod reference;
 
 pub mod dev;
 
