@@ -35,13 +35,14 @@ struct Contents {
 
 pub(super) fn inspect(file: &Path, output: Output) -> Result<String, Failure> {
     let refused = |source: Box<dyn std::error::Error + Send + Sync>| Failure::Refused {
-        part: "the snapshot",
+        action: "read the snapshot",
         source,
     };
-    let snapshot = SnapshotFile::open(file).map_err(|failure| refused(failure.into()))?;
+    let snapshot =
+        SnapshotFile::open(file).map_err(|failure| refused(failure.for_backup().into()))?;
     let chunks = snapshot
         .chunks()
-        .map_err(|failure| refused(failure.into()))?;
+        .map_err(|failure| refused(failure.for_backup().into()))?;
     let body: Vec<u8> = chunks
         .iter()
         .flat_map(|chunk| chunk.iter().copied())

@@ -58,6 +58,7 @@ pub enum Standing {
 pub struct Registration {
     registered: watch::Receiver<bool>,
     standing: watch::Receiver<Standing>,
+    registered_healthy: watch::Receiver<bool>,
     withdraw: mpsc::Sender<oneshot::Sender<()>>,
 }
 
@@ -70,6 +71,15 @@ impl Registration {
     /// Whether it has it now, as that changes.
     pub fn standing(&self) -> watch::Receiver<Standing> {
         self.standing.clone()
+    }
+
+    /// Returns a future that resolves once the control plane has committed the workload with all
+    /// its ports healthy, or the registration has stopped.
+    pub fn registered_healthy(&self) -> impl Future<Output = ()> + use<> {
+        let mut registered = self.registered_healthy.clone();
+        async move {
+            registered.wait_for(|registered| *registered).await.ok();
+        }
     }
 
     /// Takes the workload out, within `limit`. Answers whether the control plane has agreed.
@@ -92,6 +102,7 @@ pub fn start(
 ) -> Registration {
     let (registered, receiver) = watch::channel(false);
     let (stands, standing) = watch::channel(Standing::Unsure);
+    let registered_healthy = watch::Sender::new(false);
     let (withdraw, withdrawals) = mpsc::channel(1);
     let lease = Lease {
         settings,
@@ -99,6 +110,7 @@ pub fn start(
         health,
         registered,
         stands,
+        registered_healthy: registered_healthy.clone(),
         generation: generation(),
         calls: 0,
         agreed: false,
@@ -116,6 +128,7 @@ pub fn start(
     Registration {
         registered: receiver,
         standing,
+        registered_healthy: registered_healthy.subscribe(),
         withdraw,
     }
 }
@@ -133,7 +146,7 @@ fn generation() -> u64 {
 enum CallError {
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    #[error("the controller answered: {} ({:?})", .0.message(), .0.code())]
+    #[error("the controller returned an error: {} ({:?})", .0.message(), .0.code())]
     Status(Status),
 }
 
@@ -156,6 +169,7 @@ struct Lease {
     health: watch::Receiver<PortHealth>,
     registered: watch::Sender<bool>,
     stands: watch::Sender<Standing>,
+    registered_healthy: watch::Sender<bool>,
     generation: u64,
     /// Writes that were begun: their order is this process's, whichever controller passes them on when.
     calls: u64,
@@ -218,13 +232,13 @@ impl Lease {
         let lost = error.is_lost();
         let report = error as &dyn std::error::Error;
         if lost {
-            info!("the lease has ended; registering again");
+            info!("registration lease expired; registering again");
         } else if self.agreed {
-            warn!(error = report, "the registration is not renewed yet");
+            warn!(error = report, "cannot renew the registration; retrying");
         } else {
             warn!(
                 error = report,
-                "the workload is not registered yet as it is now"
+                "cannot register the workload's current state; retrying"
             );
         }
         match self.agreed && !lost {
@@ -280,6 +294,9 @@ impl Lease {
         self.registered.send_replace(true);
         let answer = limited(client.register(request)).await?.into_inner();
         self.agreed = true;
+        if health.values().all(|health| *health == Health::Healthy) {
+            self.registered_healthy.send_replace(true);
+        }
         self.hear(&answer.controllers);
         info!(
             index = answer.index,
@@ -305,7 +322,10 @@ impl Lease {
         }
         let answer = limited(client.renew(request)).await?.into_inner();
         self.hear(&answer.controllers);
-        debug!(lease_seconds = answer.lease_seconds, "the lease is renewed");
+        debug!(
+            lease_seconds = answer.lease_seconds,
+            "registration lease renewed"
+        );
         Ok(Duration::from_secs(answer.lease_seconds.into()))
     }
 
@@ -338,7 +358,7 @@ impl Lease {
             };
             match outcome {
                 Ok(_) => {
-                    info!("withdrawn");
+                    info!("registration withdrawn");
                     self.registered.send_replace(false);
                     // Whoever asked may have given up meanwhile.
                     done.send(()).ok();
@@ -348,7 +368,7 @@ impl Lease {
                     self.connected = None;
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "not withdrawn yet"
+                        "cannot withdraw the registration; retrying"
                     );
                     tokio::time::sleep(backoff.pause()).await;
                 }
@@ -395,7 +415,7 @@ impl Lease {
         }
         Err(match failure {
             Some(error) => error.into(),
-            None => CallError::Status(Status::unavailable("no controller is named")),
+            None => CallError::Status(Status::unavailable("no controller is configured")),
         })
     }
 }
@@ -413,6 +433,6 @@ async fn policy(told: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
 
 async fn limited<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, CallError> {
     let answer = timeout(CALL_LIMIT, call).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
     answer.map_err(CallError::Status)
 }

@@ -46,18 +46,18 @@ struct Resource {
 pub(super) enum DiskError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path} holds something else than a configuration")]
+    #[error("cannot decode the config in {path}")]
     Content {
         path: PathBuf,
         source: prost::DecodeError,
     },
-    #[error("{path} is {found}'s, this proxy is {wanted}; it is not used")]
+    #[error("{path} belongs to {found}, but this proxy is {wanted}; ignoring it")]
     Identity {
         path: PathBuf,
         found: String,
         wanted: String,
     },
-    #[error("{path} was good until its certificate ended; it is not used")]
+    #[error("{path} expired together with its certificate; ignoring it")]
     Expired { path: PathBuf },
 }
 
@@ -148,5 +148,36 @@ impl Disk {
     /// Stores bytes that `encode` made.
     pub(super) fn store(&self, body: &[u8]) -> Result<(), FileError> {
         files::write(&self.path, FORMAT, body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::identity::Stored;
+    use crate::testing::released_data_directory;
+    use crate::xds::state::State;
+
+    #[test]
+    fn the_identity_and_configuration_that_the_release_stored_open_whole() {
+        let directory = released_data_directory();
+        let credentials = Stored::new(directory).load().unwrap().unwrap();
+        let identity = credentials.identity.clone();
+        assert_eq!(&*identity, "spiffe://mesh.test/ns/shop/sa/web");
+
+        let while_valid = credentials.not_before;
+        let saved = Disk::new(directory).load(&identity, while_valid);
+        let saved = saved.unwrap().unwrap();
+        let stored = saved.resources.len();
+        let mut state = State::new(identity, "in/shop/web".into(), "roots/mesh.test".into());
+        state.restore(saved.version, saved.resources);
+        // `restore` skips a resource that it cannot read.
+        let restored = TypeUrl::ALL.map(|kind| state.held().of(kind).len());
+        assert_eq!(restored.iter().sum::<usize>(), stored);
+        let snapshot = state.snapshot();
+        assert!(snapshot.inbound.is_some());
+        assert!(snapshot.routes.contains_key("shop/api:80"));
+        assert!(snapshot.endpoints.contains_key("shop/api:80"));
     }
 }

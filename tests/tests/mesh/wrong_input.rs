@@ -163,7 +163,7 @@ async fn tokens_and_identities_that_do_not_fit_are_refused() -> anyhow::Result<(
     with_token("roots", &token.to_string(), &["root"]).await?;
 
     // Cut.
-    with_token("cut", "maille1.abc", &["cut or changed"]).await?;
+    with_token("cut", "maille1.abc", &["truncated or corrupted"]).await?;
     Ok(())
 }
 
@@ -292,11 +292,7 @@ impl SmallDisk {
             return Ok(Some(SmallDisk { path }));
         }
         let reason = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(
-            std::env::var("CI").as_deref() != Ok("true"),
-            "needed in CI: {reason}"
-        );
-        eprintln!("SKIPPED: a small file system cannot be mounted: {reason}");
+        maille_tests::tier::skip(format!("cannot mount a small file system: {reason}"));
         Ok(None)
     }
 }

@@ -145,7 +145,7 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
     };
     assert_eq!(
         remarks(&answer),
-        ["nobody has reported anything within 60 s"]
+        ["no proxy reported traffic in the last 60 s"]
     );
     answer.reporters = vec![
         reporter("shop/a", "maille-proxy", true),
@@ -160,9 +160,35 @@ fn it_is_said_whose_word_it_is_and_what_is_missing() {
         remarks(&answer),
         [
             "the last 60 s, as reported by 1 envoy, 2 maille-proxy",
-            "connected, but without a report: shop/m0 (gRPC), shop/m1 (gRPC), shop/m2 (gRPC), shop/m3 (gRPC), shop/m4 (gRPC) and 2 more",
-            "c2 does not answer: what was reported to it is missing",
-            "c1 had no room for all that was reported to it: something is missing",
+            "connected, but not reporting: shop/m0 (gRPC), shop/m1 (gRPC), shop/m2 (gRPC), shop/m3 (gRPC), shop/m4 (gRPC) and 2 more",
+            "c2 did not respond: the traffic reported to it is missing",
+            "c1 reached its limit for traffic reports: some traffic is missing",
         ]
     );
+}
+
+#[test]
+fn an_empty_result_waits_only_for_a_report_that_is_due() {
+    let check = |loads: usize, age: Option<u64>, waited: u64, expected: bool| {
+        let answer = api::LoadsResponse {
+            loads: vec![api::Load::default(); loads],
+            reporters: vec![api::Reporter {
+                reports: age.is_some(),
+                age_millis: age.unwrap_or_default() * 1_000,
+                ..api::Reporter::default()
+            }],
+            ..api::LoadsResponse::default()
+        };
+        let is_due = is_report_due(&answer, Duration::from_secs(waited));
+        assert_eq!(is_due, expected, "{answer:?} after {waited} s");
+    };
+    check(0, Some(4), 0, true);
+    check(0, Some(9), 5, true);
+    // There is traffic to show.
+    check(1, Some(4), 0, false);
+    // The proxy has reported since the command started.
+    check(0, Some(1), 7, false);
+    // It has stopped reporting, or never did.
+    check(0, Some(12), 0, false);
+    check(0, None, 0, false);
 }

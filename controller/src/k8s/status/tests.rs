@@ -188,7 +188,7 @@ fn what_may_be_meant_is_said_of_the_first_missing_service_alone() {
         ],
     );
     let message = told["parents"][0]["conditions"][1]["message"].as_str();
-    assert_eq!(message.unwrap().matches("(there is ").count(), 1);
+    assert_eq!(message.unwrap().matches("(did you mean ").count(), 1);
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn our_own_kinds_are_told_whether_they_are_accepted_and_live() {
     let status = shop.wanted().unwrap();
     let message = status["conditions"][0]["message"].as_str().unwrap();
     assert!(
-        message.ends_with("what was accepted before still holds"),
+        message.ends_with("the last accepted version remains in effect"),
         "{message}"
     );
     assert_eq!(shop.log.state.mesh().traffic_policies().len(), 1);
@@ -336,7 +336,7 @@ fn settings_with_too_few_addresses_are_told_so_and_taken_once_there_are_enough()
 fn what_not_every_controller_reads_is_told_so_and_taken_once_they_all_do() {
     let mut shop = Shop::open();
     let key = ObjectKey::new(Kind::Workload, Name::new("shop", "one"));
-    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop"},"spec":{"note":"ours"}}"#;
+    let json = r#"{"apiVersion":"maille.dev/v1alpha1","kind":"Workload","metadata":{"name":"one","namespace":"shop","labels":{"next-level":"yes"}},"spec":{}}"#;
     let DynamicObject {
         types,
         metadata,

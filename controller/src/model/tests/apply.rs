@@ -78,12 +78,10 @@ fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
         ..Member::default()
     };
     log.run(Command::PutMember(older)).accepted().unwrap();
-    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web}\nspec: {locality: eu}\n";
-    let Command::WriteObjects(mut write) = puts(yaml) else {
+    let yaml = "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: web, labels: {next-level: a}}\nspec: {locality: eu}\n";
+    let Command::WriteObjects(write) = puts(yaml) else {
         unreachable!()
     };
-    let json = &mut write.puts[0].json;
-    *json = json.replace("locality", "note");
     let staged = StageObjects {
         write: write.clone(),
         ..StageObjects::default()
@@ -92,7 +90,8 @@ fn what_a_later_level_brings_is_refused_until_every_controller_knows_it() {
     for command in [Command::StageObjects(staged), written.clone()] {
         let (code, text) = refused(log.run(command));
         assert_eq!(code, RefusalCode::Relations);
-        let told = "spec.note: not every controller knows it; upgrade c2 first";
+        let told =
+            "metadata.labels.next-level: not all controllers support this field; upgrade c2 first";
         assert!(text.ends_with(told), "{text}");
     }
     log.raise();
@@ -632,7 +631,7 @@ fn a_port_takes_routes_of_one_kind_from_each_namespace() {
         assert_eq!(refusal.problems[0].path, "spec.parentRefs[0]");
         let message = &refusal.problems[0].message;
         assert!(
-            message.contains("HTTPRoute default/whole is attached"),
+            message.contains("HTTPRoute default/whole is already attached"),
             "{message}"
         );
     }
@@ -686,9 +685,19 @@ fn a_port_takes_one_tcp_route_and_only_what_carries_connections() {
         .accepted()
         .unwrap();
     let second = written("TCPRoute", "two", "name: web, port: 82", 82);
-    check(&mut log, second, parent, "TCPRoute default/one is attached");
+    check(
+        &mut log,
+        second,
+        parent,
+        "TCPRoute default/one is already attached",
+    );
     let whole = written("HTTPRoute", "whole", web, 80);
-    check(&mut log, whole, parent, "TCPRoute default/one is attached");
+    check(
+        &mut log,
+        whole,
+        parent,
+        "TCPRoute default/one is already attached",
+    );
     let held = |port: u16| {
         let web = Name::new("default", "web");
         let held = log.state.mesh().routes_at(&web, port, "default");
