@@ -47,7 +47,7 @@ pub use state::{Member, State};
 pub use token::{Token, TokenPurpose, UnfitToken};
 pub use trust::{Issuer, Root, RootPhase, Sealed};
 
-/// The feature level that a new cluster starts at.
+/// The feature level of an empty state, and of clients that report none.
 pub const FIRST_LEVEL: u32 = 1;
 /// The lowest and the highest feature level that this binary implements. Sidecars may be far behind: as long as a level is in it, translation has its words.
 ///

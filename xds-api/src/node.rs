@@ -18,8 +18,9 @@ pub const ENVOY_AGENT: &str = "envoy";
 /// How the `user_agent_name` of every gRPC library begins.
 pub const GRPC_AGENTS: &str = "gRPC";
 
-/// The feature level of the messages that this version knows. A native client says it, and is told nothing in the words of a later one.
-pub const LEVEL: u32 = 1;
+/// The highest feature level that this version supports. A native client reports it, and receives
+/// no configuration that needs a higher one.
+pub const LEVEL: u32 = 2;
 
 /// The longest part of a claim that is kept, in bytes: names are at most 253, versions far less.
 const MAX_PART: usize = 256;

@@ -141,7 +141,8 @@ impl Raft {
         self.dismiss(core, &mut duties.dismissed).await
     }
 
-    /// The first entry of a new cluster's state.
+    /// Initialises a new cluster. It has no older release to roll back to, so it starts at the
+    /// highest feature level.
     async fn name_cluster(&self) -> Result<(), MembersError> {
         let name = Command::Initialize(Initialize {
             cluster_id: self.0.settings.cluster.clone(),
@@ -149,6 +150,9 @@ impl Raft {
             incarnation: new_incarnation(),
         });
         self.propose(self.internal(name)).await?;
+        let level = *LEVELS.end();
+        self.propose(self.internal(Command::SetLevel(SetLevel { level })))
+            .await?;
         Ok(())
     }
 
