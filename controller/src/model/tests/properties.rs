@@ -177,8 +177,9 @@ fn unknown_commands_and_versions_are_errors() {
     check(&[0, 0, 0, 1]);
     check(&[0, 99, 0, 1]);
     check(&[0, 15, 0, 2]);
-    // SetLevel 2, a deletion of an object of kind 77, and an instance whose access log is of format 9.
-    check(&[0, 14, 0, 1, 8, 2]);
+    // SetLevel to the next level, a deletion of kind 77, and an instance with access log format 9.
+    let next_level = u8::try_from(xds_api::node::LEVEL + 1).unwrap();
+    check(&[0, 14, 0, 1, 8, next_level]);
     check(&[0, 2, 0, 1, 0x12, 4, 0x0a, 2, 8, 77]);
     let logged = Instance {
         access_log: Some(9),

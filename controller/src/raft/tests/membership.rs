@@ -8,6 +8,7 @@ use std::time::Instant;
 use openraft::ChangeMembers;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
+use xds_api::node::LEVEL;
 
 use super::cluster::{
     Cluster, NAMES, PATIENCE, bind_again, granted, has, other_than, outgrown, until, votes, write,
@@ -183,7 +184,7 @@ async fn a_join_that_was_cut_short_goes_on_where_it_was() {
         name: "c4".into(),
         directory: directory.id().to_string(),
         peer_address: newcomer.address.clone(),
-        max_level: 1,
+        max_level: LEVEL,
         min_level: 1,
         ..Member::default()
     };
@@ -207,7 +208,7 @@ async fn a_join_that_is_asked_for_again_while_it_is_under_way_is_not_refused_for
         peer_address: "127.0.0.1:9".into(),
         token: token(&raft, "t1").await,
         min_level: 1,
-        max_level: 1,
+        max_level: LEVEL,
         ..Default::default()
     };
     let ask = || raft.take_in(&core, join.clone(), false);
@@ -383,7 +384,7 @@ async fn a_removal_that_was_cut_short_is_finished_by_asking_again() {
         name: "c9".into(),
         directory: "00000000-0000-4000-8000-000000000009".into(),
         peer_address: "127.0.0.1:9".into(),
-        max_level: 1,
+        max_level: LEVEL,
         min_level: 1,
         ..Member::default()
     };
