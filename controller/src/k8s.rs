@@ -17,6 +17,7 @@ mod book;
 mod bounded;
 mod catalogue;
 mod client;
+mod exposure;
 mod grants;
 mod known;
 mod observer;

@@ -12,6 +12,7 @@ pub mod attachment;
 pub mod codec;
 pub mod command;
 pub mod endpoint;
+pub mod exposure;
 pub mod instance;
 pub mod issuance;
 pub mod kinds;
@@ -23,6 +24,7 @@ pub mod pod;
 pub mod relations;
 pub mod revocation;
 pub mod rollout;
+pub mod slices;
 pub mod snapshot;
 pub mod state;
 pub mod token;
@@ -55,6 +57,10 @@ pub const FIRST_LEVEL: u32 = 1;
 /// before. Until the mesh is at that level, nothing of it is proposed: controllers of the version before would agree on something else. [`kinds::levels`]
 /// has the table that sees to it for fields and kinds of objects.
 pub const LEVELS: std::ops::RangeInclusive<u32> = 1..=LEVEL;
+
+/// The feature level from which the mesh follows kube-proxy in which endpoints a Kubernetes Service
+/// has, and at which addresses it is reached.
+pub const KUBE_PROXY_LEVEL: u32 = 2;
 
 #[cfg(test)]
 pub(crate) mod tests;

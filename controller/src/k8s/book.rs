@@ -353,11 +353,14 @@ fn add(observe: &mut Observe, key: &Key, seen: Option<&Seen>, state: &State) -> 
         (Key::Object(_), Some(Seen::Object(object))) => add_object(observe, object, state),
         (Key::Pod(name), Some(Seen::Pod(pod))) => {
             let known = mesh.instances().get(name).map(|entry| &entry.instance);
+            // A downgraded pod stays pending, so that its other fields follow when the level rises.
+            let downgraded = pod.downgraded(mesh.level());
+            let pod = downgraded.as_ref().unwrap_or(pod);
             let same = known.is_some_and(|known| is_equal(known, pod));
             if !same {
                 observe.pods.push(Instance::clone(pod));
             }
-            !same
+            !same || downgraded.is_some()
         }
         (Key::Object(key), seen) => {
             let known = state.observed().get(key);

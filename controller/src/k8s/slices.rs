@@ -1,7 +1,6 @@
-//! The endpoints of services without a selector: somebody has written them down, and the mesh takes them as they stand, in plain text. Where one
-//! has the address of a pod with a sidecar, `Mesh::endpoints` has it called as that pod.
+//! Translation of the EndpointSlices that Kubernetes did not generate from a selector.
 //!
-//! They are found as pods are: such a service selects the label that its endpoints are given here.
+//! Each endpoint becomes an instance without a sidecar. `model::slices` assigns it to its Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +8,9 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
 use super::translate;
 use crate::model::limits::{INSTANCE_ADDRESSES, INSTANCE_PORTS};
+use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{Health, Instance, InstancePort, MeshMode, Name, Protocol};
 
-/// By which a slice names its service, and a service without a selector finds its endpoints.
-pub(super) const SERVICE: &str = "kubernetes.io/service-name";
 /// Slices that Kubernetes makes of pods are of no interest: the pods themselves are watched.
 pub(super) const WRITTEN: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
@@ -67,11 +65,15 @@ fn instance(slice: &EndpointSlice, service: &str, endpoint: &Endpoint) -> Option
         .cloned()
         .collect();
     let place = addresses.first()?.replace(':', "-");
-    let conditions = endpoint.conditions.as_ref();
-    // What says nothing is ready, by the API.
-    let health = match conditions.and_then(|one| one.ready).unwrap_or(true) {
-        true => Health::Healthy,
-        false => Health::Unhealthy,
+    // The API's defaults: ready, serving and not terminating.
+    let conditions = endpoint.conditions.clone().unwrap_or_default();
+    let is_ready = conditions.ready.unwrap_or(true);
+    let is_serving = conditions.serving.unwrap_or(true);
+    let is_terminating = conditions.terminating.unwrap_or(false);
+    let health = if is_ready {
+        Health::Healthy
+    } else {
+        Health::Unhealthy
     };
     // Each endpoint of the slice has them all: thousands of both would take a controller's memory.
     let ports = slice.ports.iter().flatten();
@@ -83,6 +85,8 @@ fn instance(slice: &EndpointSlice, service: &str, endpoint: &Endpoint) -> Option
         ports: ports.take(INSTANCE_PORTS).collect(),
         mesh: MeshMode::None as i32,
         source: Some(translate::source(&slice.metadata)?),
+        node: endpoint.node_name.clone().unwrap_or_default(),
+        draining: !is_ready && is_serving && is_terminating,
         ..Instance::default()
     })
 }
@@ -132,6 +136,23 @@ mod tests {
         assert_eq!(all.len(), 1);
         assert_eq!(lost, BTreeSet::from([Name::new("shop", "db-1.192.0.2.1")]));
         assert_eq!(slices.remove(&slice(&[])).len(), 1);
+    }
+
+    #[test]
+    fn an_endpoint_is_draining_if_it_is_terminating_and_serving() {
+        let check = |conditions: serde_json::Value, expected: (Health, bool)| {
+            let mut slice = slice(&["192.0.2.1"]);
+            slice.endpoints[0].conditions = serde_json::from_value(conditions.clone()).unwrap();
+            let endpoint = &instances(&slice)[0];
+            let found = (endpoint.ports[0].health(), endpoint.draining);
+            assert_eq!(found, expected, "{conditions}");
+        };
+        check(json!({"terminating": true}), (Health::Healthy, false));
+        check(json!({"ready": false}), (Health::Unhealthy, false));
+        let mut terminating = json!({"ready": false, "terminating": true});
+        check(terminating.clone(), (Health::Unhealthy, true));
+        terminating["serving"] = json!(false);
+        check(terminating, (Health::Unhealthy, false));
     }
 
     #[test]

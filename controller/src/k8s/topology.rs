@@ -221,6 +221,7 @@ mod tests {
                 addresses: Vec::new(),
                 port: 80,
                 health,
+                draining: false,
                 mesh: MeshMode::Native,
                 mesh_port: 4743,
                 identity: String::new(),

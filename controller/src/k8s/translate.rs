@@ -10,11 +10,12 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::{Error as ValueError, StrDeserializer};
 
-use super::slices::SERVICE;
+use super::exposure::{exposure, node_addresses};
 use crate::model::kinds::{
     AccessLog, Metadata, Object, PortRef, ServicePort, ServiceSpec, ServiceType, Transport,
 };
 use crate::model::limits::{INSTANCE_LABELS, INSTANCE_PORTS};
+use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{
     EnvoyListeners, Health, Instance, InstancePort, Kind, MeshMode, Name, ObjectKey,
     ObservedObject, Protocol, Source,
@@ -83,6 +84,7 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
         spec: ServiceSpec {
             service_type: ServiceType::ClusterIP,
             selector,
+            exposure: exposure(service, &ports),
             ports,
             cluster_ips: addresses.filter_map(|one| one.parse().ok()).collect(),
             publish_not_ready_addresses: spec.publish_not_ready_addresses.unwrap_or(false),
@@ -178,7 +180,14 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         return None;
     }
     let name = name(&pod.metadata)?;
-    let health = health(pod, status);
+    let mut conditions = status.conditions.iter().flatten();
+    let is_serving = conditions.any(|one| one.type_ == "Ready" && one.status == "True");
+    let is_terminating = pod.metadata.deletion_timestamp.is_some();
+    let health = if is_serving && !is_terminating {
+        Health::Healthy
+    } else {
+        Health::Unhealthy
+    };
     let account = spec.service_account_name.as_deref().unwrap_or("default");
     let identity = format!("spiffe://{trust_domain}/ns/{}/sa/{account}", name.namespace);
     Some(Instance {
@@ -198,6 +207,8 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
             .and_then(|name| AccessLog::named(name))
             .map(|form| form as i32),
         node: spec.node_name.clone().unwrap_or_default(),
+        draining: is_serving && is_terminating,
+        node_addresses: node_addresses(status),
         name,
     })
 }
@@ -212,16 +223,6 @@ fn envoy(addresses: &[IpAddr]) -> EnvoyListeners {
     EnvoyListeners {
         mesh: listed("0.0.0.0", "[::]", MESH_PORT),
         outbound: listed("127.0.0.1", "[::1]", OUTBOUND_PORT),
-    }
-}
-
-/// A pod on its way out gets nothing new, whatever its probes still say.
-fn health(pod: &core::Pod, status: &core::PodStatus) -> Health {
-    let mut conditions = status.conditions.iter().flatten();
-    let ready = conditions.any(|one| one.type_ == "Ready" && one.status == "True");
-    match ready && pod.metadata.deletion_timestamp.is_none() {
-        true => Health::Healthy,
-        false => Health::Unhealthy,
     }
 }
 
@@ -371,7 +372,14 @@ mod tests {
         assert_eq!(names, [("web", 8080)]);
         let going =
             read_pod(|pod| pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z"));
-        assert_eq!(going.unwrap().health_of(8080), Some(Health::Unhealthy));
+        let going = going.unwrap();
+        assert_eq!(going.health_of(8080), Some(Health::Unhealthy));
+        assert!(going.draining && !seen.draining);
+        let stopped = read_pod(|pod| {
+            pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+            pod["status"]["conditions"][0]["status"] = json!("False");
+        });
+        assert!(!stopped.unwrap().draining);
         let unready = read_pod(|pod| pod["status"]["conditions"][0]["status"] = json!("False"));
         assert_eq!(unready.unwrap().health_of(8080), Some(Health::Unhealthy));
     }

@@ -20,6 +20,8 @@ pub struct Endpoint {
     pub port: u16,
     /// Without a sidecar: healthy.
     pub health: Health,
+    /// Whether it is terminating but still serving.
+    pub draining: bool,
     /// How it is reached.
     pub mesh: MeshMode,
     /// 0 without a sidecar.
@@ -38,7 +40,8 @@ pub struct Endpoint {
 pub(super) type LabelIndex = OrdMap<(String, String, String), OrdSet<String>>;
 
 impl Mesh {
-    /// The endpoints of one port of a service, by name. Empty where there is no such service or port.
+    /// Returns the endpoints of a Service port, ready or not: first those that the selector
+    /// matches, then those that EndpointSlices list.
     pub fn endpoints(&self, service: &Name, port: u16) -> Vec<Endpoint> {
         let Some(entry) = self.services.get(service) else {
             return Vec::new();
@@ -48,21 +51,23 @@ impl Mesh {
             return Vec::new();
         };
         let selected = self.select(&service.namespace, &spec.selector);
-        let endpoints = selected
-            .iter()
-            .filter_map(|name| self.endpoint(name, service_port));
-        // Nobody would take its certificate.
-        let endpoints =
-            endpoints.filter(|endpoint| !self.revocations.contains_key(&endpoint.identity));
-        let published = |endpoint: Endpoint| match spec.publish_not_ready_addresses {
-            true => Endpoint {
-                health: Health::Healthy,
-                ..endpoint
-            },
-            false => endpoint,
-        };
-        let called = |endpoint| self.in_family(endpoint, &spec.cluster_ips);
-        endpoints.map(published).filter_map(called).collect()
+        let selected = selected.iter();
+        let selected = selected.filter(|name| self.slice_instance(name).is_none());
+        let mut endpoints: Vec<Endpoint> = selected
+            .filter_map(|name| self.endpoint(name, service_port))
+            .collect();
+        // kube-proxy takes the conditions in an EndpointSlice as they are written.
+        if spec.publish_not_ready_addresses {
+            for endpoint in &mut endpoints {
+                endpoint.health = Health::Healthy;
+                endpoint.draining = false;
+            }
+        }
+        endpoints.extend(self.slice_endpoints(service, service_port));
+        // No client would accept a revoked certificate.
+        endpoints.retain(|endpoint| !self.revocations.contains_key(&endpoint.identity));
+        let in_family = |endpoint| self.in_family(endpoint, &spec.cluster_ips);
+        endpoints.into_iter().filter_map(in_family).collect()
     }
 
     /// Where Kubernetes gave a service addresses of one family alone, its endpoints' addresses of that family come first, by which they are called: a program
@@ -185,13 +190,14 @@ impl Mesh {
         let is_asked_who_it_is = endpoint.mesh != MeshMode::None;
         let leads_home = !is_asked_who_it_is
             && self.is_of_kubernetes(&name.namespace)
-            && endpoint.addresses.iter().any(is_near);
+            && endpoint.addresses.iter().any(is_host_local);
         (!leads_home).then_some(endpoint)
     }
 }
 
-/// Whether an address means something else on each host. Whoever connects to the unspecified one reaches itself.
-fn is_near(address: &IpAddr) -> bool {
+/// Returns whether an address means something else on each host: loopback, link-local or
+/// unspecified.
+pub(crate) fn is_host_local(address: &IpAddr) -> bool {
     let address = address.to_canonical();
     let is_link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local(),
@@ -226,6 +232,7 @@ fn instance_endpoint(
         addresses,
         port: number,
         health,
+        draining: instance.draining,
         mesh: instance.mesh(),
         mesh_port: u16::try_from(instance.mesh_port).unwrap_or(0),
         identity: instance.identity.clone(),
@@ -254,6 +261,7 @@ fn workload_endpoint(
         addresses: spec.addresses.clone(),
         port,
         health: Health::Healthy,
+        draining: false,
         mesh: MeshMode::None,
         mesh_port: 0,
         identity: String::new(),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use super::{Name, Source, kinds::AccessLog};
+use super::{KUBE_PROXY_LEVEL, Name, Source, kinds::AccessLog};
 
 /// How the bytes of a port are understood.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -85,6 +85,13 @@ pub struct Instance {
     /// For a pod: what its sidecar writes of whatever comes in, where that was asked of it.
     #[prost(enumeration = "AccessLog", optional, tag = "14")]
     pub access_log: Option<i32>,
+    /// Whether a pod or an EndpointSlice endpoint is terminating but still serving. Its ports are
+    /// unhealthy meanwhile.
+    #[prost(bool, tag = "15")]
+    pub draining: bool,
+    /// The addresses of the node that a pod runs on.
+    #[prost(string, repeated, tag = "16")]
+    pub node_addresses: Vec<String>,
 }
 
 /// What an Envoy binds, `<ip>:<port>` each.
@@ -109,6 +116,16 @@ impl Instance {
     /// Whether it is a pod. Endpoints that somebody has written down are seen in Kubernetes, too, but serve nothing that is not listed.
     pub fn is_pod(&self) -> bool {
         self.source.is_some() && self.other_ports.is_some()
+    }
+
+    /// Returns a copy without the fields that a feature level lacks, or `None` if it sets none.
+    pub fn downgraded(&self, level: u32) -> Option<Self> {
+        let is_newer = self.draining || !self.node_addresses.is_empty();
+        (is_newer && level < KUBE_PROXY_LEVEL).then(|| Self {
+            draining: false,
+            node_addresses: Vec::new(),
+            ..self.clone()
+        })
     }
 
     /// The port with this number.

@@ -6,6 +6,7 @@
 pub mod access_log;
 pub mod authorization_policy;
 pub mod duration;
+pub mod exposure;
 pub mod grpc_route;
 pub mod http_route;
 pub mod levels;
@@ -22,6 +23,7 @@ pub mod workload;
 pub use access_log::{AccessLog, AccessLogs};
 pub use authorization_policy::{Action, AuthorizationPolicy, AuthorizationPolicySpec};
 pub use duration::Duration;
+pub use exposure::Exposure;
 pub use grpc_route::{GrpcRoute, GrpcRouteSpec};
 pub use http_route::{HttpRoute, HttpRouteSpec};
 pub use mesh_settings::{MeshSettings, MeshSettingsSpec, MtlsMode};

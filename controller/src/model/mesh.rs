@@ -10,6 +10,7 @@ use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
     endpoint::LabelIndex,
+    exposure::ExposureIndex,
     kinds::{
         AuthorizationPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec, Object,
         ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec, WorkloadSpec,
@@ -85,6 +86,8 @@ pub struct Mesh {
     pub(super) cluster_ips: OrdMap<IpAddr, OrdSet<(u64, Name)>>,
     /// Derived from `instances`: pods by their addresses. One that has ended may still be there when another has its address.
     pub(super) pod_ips: OrdMap<IpAddr, OrdSet<Name>>,
+    /// Derived from `services` and `instances`.
+    pub(super) exposure: ExposureIndex,
     /// The namespaces that belong to Kubernetes.
     pub(super) kubernetes: OrdSet<String>,
     /// Derived from the routes.
@@ -337,6 +340,7 @@ impl Mesh {
                     let services = self.cluster_ips.entry(*address).or_default();
                     services.insert((changed_at, stamp.name.clone()));
                 }
+                self.exposure.add_service(&stamp.name, &object.spec);
                 stamp.put(&mut self.services, object)
             }
             AnyObject::HttpRoute(object) => stamp.put(&mut self.http_routes, object),
@@ -389,6 +393,7 @@ impl Mesh {
         let Some(entry) = self.services.get(service) else {
             return;
         };
+        self.exposure.remove_service(service, &entry.object.spec);
         let held = (entry.changed_at, service.clone());
         for address in &entry.object.spec.cluster_ips {
             let mut services = self.cluster_ips.remove(address).unwrap_or_default();

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::{
-    Health, Instance, InstanceEntry, Mesh, MeshMode, Name,
+    Health, Instance, InstanceEntry, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name,
     kinds::{ServicePort, ServiceSpec},
 };
 
@@ -39,15 +39,17 @@ impl Mesh {
         self.pod_ips.get(address).into_iter().flatten()
     }
 
-    /// The pod with a sidecar whose address somebody has written down as this endpoint: what comes past the mesh it may refuse. Only one of the same
-    /// namespace: who may write there must not have callers prove themselves to others.
+    /// Returns the meshed pod that has the address of an EndpointSlice endpoint.
+    ///
+    /// Below [`KUBE_PROXY_LEVEL`] the pod must be in the slice's namespace.
     pub(super) fn pod_behind(&self, written: &Instance) -> Option<&Arc<InstanceEntry>> {
         if written.source.is_none() || written.mesh() != MeshMode::None {
             return None;
         }
         let pod = self.pod_at(&written.ip_addresses().next()?)?;
-        let is_near = pod.instance.name.namespace == written.name.namespace;
-        (is_near && pod.instance.mesh() != MeshMode::None).then_some(pod)
+        let is_reachable = pod.instance.name.namespace == written.name.namespace
+            || (self.level >= KUBE_PROXY_LEVEL && written.slice_service().is_some());
+        (is_reachable && pod.instance.mesh() != MeshMode::None).then_some(pod)
     }
 
     /// The pods behind a headless service of Kubernetes': DNS answers their addresses, and so they are called. Empty where it is none.
@@ -61,14 +63,16 @@ impl Mesh {
             let entry = self.instances.get(name);
             entry.is_some_and(|entry| entry.instance.is_pod())
         });
+        found.extend(self.pods_in_slices(service));
         found
     }
 
-    /// The headless service, and its port, that leads to a port of a pod; the first by name.
+    /// Returns the headless Service and its port that lead to a port of a pod. Services that select
+    /// the pod come first, in the order of their names.
     pub fn headless_port(&self, pod: &Name, port: u16) -> Option<(Name, u16)> {
         let labels = self.merged_labels(pod);
         let services = self.services_selecting(&pod.namespace, &labels);
-        services.into_iter().find_map(|name| {
+        let selecting = services.into_iter().find_map(|name| {
             let spec = &self.services.get(name)?.object.spec;
             let leads = |one: &&ServicePort| {
                 let endpoint = self.endpoint(pod, one);
@@ -77,18 +81,36 @@ impl Mesh {
             let mut ports = spec.ports.iter();
             let found = ports.find(leads).map(|one| (name.clone(), one.port));
             found.filter(|_| self.is_headless(&name.namespace, spec))
+        });
+        selecting.or_else(|| {
+            let mut listed = self.slice_ports(pod).into_iter();
+            let found = listed.find(|one| {
+                one.target == port && self.is_headless(&one.service.namespace, one.spec)
+            })?;
+            Some((found.service.clone(), found.port.port))
         })
     }
 
-    /// Where the pods behind all headless services are called: at their own addresses, at the ports that the services lead to.
+    /// Returns the addresses and target ports of the pods behind all headless Services.
     pub fn headless_addresses(&self) -> impl Iterator<Item = SocketAddr> + '_ {
-        let endpoints = self.services.iter().flat_map(|(service, entry)| {
-            let ports = &entry.object.spec.ports;
-            let pods = self.headless_pods(service).into_iter();
-            pods.flat_map(|pod| {
-                let endpoints = ports.iter().map(|port| self.endpoint(&pod, port));
-                endpoints.flatten().collect::<Vec<_>>()
-            })
+        let services = self.services.iter();
+        let headless =
+            services.filter(|(name, entry)| self.is_headless(&name.namespace, &entry.object.spec));
+        let endpoints = headless.flat_map(|(service, entry)| {
+            let spec = &entry.object.spec;
+            let mut pods = self.select(&service.namespace, &spec.selector);
+            pods.retain(|name| {
+                self.instances
+                    .get(name)
+                    .is_some_and(|one| one.instance.is_pod())
+            });
+            let mut endpoints = Vec::new();
+            for port in &spec.ports {
+                endpoints.extend(pods.iter().filter_map(|pod| self.endpoint(pod, port)));
+                let listed = self.slice_endpoints(service, port).into_iter();
+                endpoints.extend(listed.filter(|endpoint| endpoint.mesh != MeshMode::None));
+            }
+            endpoints
         });
         endpoints.flat_map(|endpoint| {
             let at = move |ip| SocketAddr::new(ip, endpoint.port);
@@ -106,6 +128,7 @@ impl Mesh {
         if instance.source.is_none() {
             return;
         }
+        self.exposure.add_pod(instance);
         for address in instance.ip_addresses() {
             let pods = self.pod_ips.entry(address).or_default();
             pods.insert(instance.name.clone());
@@ -117,6 +140,7 @@ impl Mesh {
         let Some(entry) = self.instances.get(name).cloned() else {
             return;
         };
+        self.exposure.remove_pod(&entry.instance);
         for address in entry.instance.ip_addresses() {
             let Some(mut pods) = self.pod_ips.remove(&address) else {
                 continue;

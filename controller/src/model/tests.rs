@@ -63,6 +63,12 @@ impl Log {
         self.run(puts(yaml))
     }
 
+    /// Raises the feature level to one that this binary supports.
+    pub(crate) fn set_level(&mut self, level: u32) {
+        let command = Command::SetLevel(super::command::SetLevel { level });
+        self.run(command).accepted().unwrap();
+    }
+
     /// Brings the mesh to the level of the next release, which this binary cannot read from a log.
     pub(crate) fn raise(&mut self) {
         self.state.mesh.level = LEVEL + 1;

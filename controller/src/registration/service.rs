@@ -413,6 +413,8 @@ fn instance_of(
         other_ports: None,
         source: None,
         access_log: None,
+        draining: false,
+        node_addresses: Vec::new(),
         node: String::new(),
     })
 }

@@ -346,6 +346,15 @@ fn services(
             routed.extend(routes.flat_map(|route| mesh.services_routed_by(&route)));
         }
     }
+    // A TCPRoute or TLSRoute makes ports opaque for the workloads in its namespace.
+    let namespaces: BTreeSet<&str> = changed
+        .union(&routed)
+        .filter(|service| meshes.iter().any(|mesh| mesh.routes_connections(service)))
+        .map(|service| service.namespace.as_str())
+        .collect();
+    for namespace in namespaces {
+        namespace_workloads(meshes, namespace, units);
+    }
     let mut listening = changed;
     // An Envoy's listeners have a filter for it, where it is asked for.
     let have_filters = |service: &&Name| {
@@ -380,8 +389,14 @@ fn listeners(meshes: &[&Mesh; 2], services: &BTreeSet<Name>, units: &mut BTreeSe
 
 fn addressed(meshes: &[&Mesh; 2], service: &Name, units: &mut BTreeSet<Unit>) {
     units.insert(Unit::Service(service.clone()));
-    let addresses = meshes.iter().flat_map(|mesh| mesh.addresses_of(service));
-    units.extend(addresses.map(Unit::Address));
+    for mesh in meshes {
+        let addresses = mesh.addresses_of(service).into_iter();
+        units.extend(
+            addresses
+                .chain(mesh.exposed_ips(service))
+                .map(Unit::Address),
+        );
+    }
 }
 
 /// The pods of a headless service are called by their own addresses, and how is said by the service.
@@ -402,19 +417,24 @@ fn pod_addresses(mesh: &Mesh, name: &Name, units: &mut BTreeSet<Unit>) {
     for address in addresses {
         for pod in mesh.pods_at(&address) {
             units.insert(Unit::Pod(pod.namespace.clone(), address));
-            // It may be an endpoint that somebody has written down: how that is called is up to the pod.
+            // A pod decides how an EndpointSlice endpoint at its address is called, and that
+            // endpoint's Service can declare the protocol of the pod's port.
             if pod != name {
                 endpoints(mesh, pod, units);
+                units.insert(Unit::Workload(pod.clone()));
             }
         }
     }
 }
 
-/// Those of every service that selects a workload.
+/// Adds the endpoints of every Service that selects a workload, or lists it in an EndpointSlice.
 fn endpoints(mesh: &Mesh, name: &Name, units: &mut BTreeSet<Unit>) {
     let labels = mesh.merged_labels(name);
     let services = mesh.services_selecting(&name.namespace, &labels);
     units.extend(services.into_iter().cloned().map(Unit::Endpoints));
+    let entry = mesh.instances().get(name);
+    let listing = entry.and_then(|entry| entry.instance.slice_service());
+    units.extend(listing.map(Unit::Endpoints));
 }
 
 fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
@@ -435,7 +455,12 @@ fn behind(meshes: &[&Mesh; 2], service: &Name, units: &mut BTreeSet<Unit>) {
     }
     for (mesh, said) in meshes.iter().zip(said) {
         let behind = said.map(|(selector, _)| mesh.select(&service.namespace, selector));
-        units.extend(behind.into_iter().flatten().map(Unit::Workload));
+        let behind = behind.into_iter().flatten();
+        units.extend(
+            behind
+                .chain(mesh.pods_in_slices(service))
+                .map(Unit::Workload),
+        );
     }
 }
 
@@ -446,6 +471,11 @@ fn workload(meshes: &[&Mesh; 2], name: &Name, units: &mut BTreeSet<Unit>) {
         endpoints(mesh, name, units);
         pod_addresses(mesh, name, units);
     }
+    // A node's ports are known from its first pod to its last.
+    let entries = meshes.iter().filter_map(|mesh| mesh.instances().get(name));
+    let nodes = entries.flat_map(|entry| entry.instance.node_ips());
+    let changed = nodes.filter(|ip| meshes[0].is_node(ip) != meshes[1].is_node(ip));
+    units.extend(changed.map(Unit::Address));
 }
 
 fn namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, units: &mut BTreeSet<Unit>) {

@@ -13,6 +13,7 @@ mod pods;
 mod policy;
 mod protocol;
 mod rbac;
+mod readiness;
 mod revoked;
 mod rewrite;
 mod rules;
@@ -59,7 +60,7 @@ pub(crate) fn routed(mesh: &Mesh, kind: TypeUrl, name: &str, client: Option<&str
         TypeUrl::Route => ServicePort::parse(name)?.service,
         TypeUrl::Listener => match ListenerName::parse(name)? {
             ListenerName::Port(port) => port.service,
-            ListenerName::Address(at) => mesh.vip_owner(&at.ip())?.clone(),
+            ListenerName::Address(at) => mesh.service_at(at)?.0.clone(),
             _ => return None,
         },
         TypeUrl::Extension => Split::parse(name)?.port.service,

@@ -6,6 +6,7 @@ mod calls;
 mod cli;
 mod cni;
 mod demo;
+mod endpoints;
 mod ground;
 mod hosts;
 mod identity;

@@ -353,3 +353,32 @@ fn a_service_goes_without_what_not_every_controller_reads_until_they_all_do() {
     assert!(has_label(&log));
     assert!(book.is_empty());
 }
+
+#[test]
+fn fields_of_level_2_are_committed_only_once_the_level_has_risen() {
+    let (mut book, mut log) = of(0);
+    let Seen::Pod(mut draining) = pod("web-1", 1) else {
+        unreachable!()
+    };
+    draining.draining = true;
+    draining.node_addresses = vec!["10.99.0.1".to_owned()];
+    book.saw(Seen::Pod(draining));
+    let mut service = crate::model::tests::observe::observed("web", "10.96.0.7", source("s1", 1));
+    let exposed = r#"],"exposure":{"nodePorts":{"30080":80}}}}"#;
+    service.json = service.json.replace("]}}", exposed);
+    book.saw(Seen::Object(service));
+    let stored = |log: &Log| {
+        let mesh = log.state.mesh();
+        let draining = mesh.instances()[&Name::new("shop", "web-1")]
+            .instance
+            .draining;
+        assert_eq!(mesh.services().len(), 1);
+        (draining, mesh.node_ips().count(), mesh.node_ports().count())
+    };
+    agree(&mut book, &mut log);
+    assert_eq!(stored(&log), (false, 0, 0));
+    log.set_level(2);
+    agree(&mut book, &mut log);
+    assert_eq!(stored(&log), (true, 1, 1));
+    assert!(book.is_empty());
+}

@@ -123,8 +123,9 @@ fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
 }
 
 /// Fields that only what was observed in Kubernetes has: people do not write them.
-const OBSERVED: [&str; 5] = [
+const OBSERVED: [&str; 6] = [
     "clusterIPs",
+    "exposure",
     "internalTrafficPolicy",
     "publishNotReadyAddresses",
     "refused",

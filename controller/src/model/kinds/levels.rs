@@ -16,14 +16,18 @@ struct Field {
 }
 
 /// A release adds its own, and takes out what came with a level that is the lowest by then.
-#[cfg(not(test))]
-const FIELDS: &[Field] = &[];
-#[cfg(test)]
-use tests::FIELDS;
+const FIELDS: &[Field] = &[Field {
+    kind: Kind::Service,
+    path: "spec.exposure",
+    level: 2,
+}];
 
 fn after(kind: Kind, level: u32) -> impl Iterator<Item = &'static Field> {
     let newer = move |field: &&Field| field.kind == kind && field.level > level;
-    FIELDS.iter().filter(newer)
+    let fields = FIELDS.iter();
+    #[cfg(test)]
+    let fields = fields.chain(tests::FIELDS);
+    fields.filter(newer)
 }
 
 /// A field that an object, as JSON, has and that not every controller knows at this level: its path, and the level that it came with.

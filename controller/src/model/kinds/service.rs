@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Object, Spec, is_default};
+use super::{Exposure, Kind, Object, Spec, is_default};
 
 /// A service.
 pub type Service = Object<ServiceSpec>;
@@ -36,6 +36,9 @@ pub struct ServiceSpec {
     /// Which endpoints there are for a client; of Kubernetes' services only, for nobody else has nodes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub internal_traffic_policy: InternalTrafficPolicy,
+    /// Where a Kubernetes Service is reached besides its cluster IPs. Users do not write it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exposure: Exposure,
 }
 
 impl Spec for ServiceSpec {

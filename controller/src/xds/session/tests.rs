@@ -15,8 +15,9 @@ use xds_api::google::rpc::Status;
 use super::*;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects};
 use crate::model::rollout::place;
-use crate::model::tests::{Log, observe::own_settings, puts};
-use crate::model::{Command, Kind, Name};
+use crate::model::tests::observe::{own_settings, shop};
+use crate::model::tests::{Log, puts};
+use crate::model::{Command, Health, Kind, Name};
 use crate::xds::translate::native::tests::sample;
 
 struct Stage {
@@ -174,7 +175,13 @@ fn an_envoy_that_can_write_no_log_is_asked_for_none() {
 #[test]
 fn a_raised_level_is_told_to_those_who_read_it() {
     let check = |reads: Option<u32>, older: Option<u32>, expected: &[&str]| {
-        let mut stage = Stage::new();
+        // Level 2 omits a pod that is not ready from the endpoints.
+        let mut seen = shop(1);
+        seen.pods[0].other_ports = Some(Health::Unhealthy as i32);
+        let mut log = Log::new();
+        log.run(Command::Observe(seen)).accepted().unwrap();
+        let identity = "spiffe://test.mesh/ns/shop/sa/desk";
+        let mut stage = Stage::speaking(Dialect::Native, log, "desk-1", identity);
         let own = Own {
             reads,
             ..stage.session.own().clone()
@@ -183,18 +190,13 @@ fn a_raised_level_is_told_to_those_who_read_it() {
         stage.subscribe_like_a_proxy(&["out/web.shop:80"]);
         stage.answers();
         assert_eq!(stage.session.older(), None);
-        let other = "apiVersion: v1\nkind: Service\nmetadata: {name: cart, namespace: shop}\nspec: {ports: [{port: 80}]}\n";
-        stage.log.run(puts(other)).accepted().unwrap();
-        let raised = stage.log.state.mesh().at_level(2);
-        let published = stage.cache.published().followed_by(&raised).unwrap();
-        let published = Arc::new(published);
-        stage.cache = Cache::at(published.clone());
-        stage.session.advance(&stage.cache, published);
+        stage.log.set_level(2);
+        stage.publish();
         assert_eq!(stage.answers(), expected, "it reads {reads:?}");
         assert_eq!(stage.session.older(), older);
     };
-    check(None, None, &["RDS +shop/web:80"]);
-    check(Some(2), None, &["RDS +shop/web:80"]);
+    check(None, None, &["EDS +shop/web:80"]);
+    check(Some(2), None, &["EDS +shop/web:80"]);
     check(Some(1), Some(1), &[]);
 }
 

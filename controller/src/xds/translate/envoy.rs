@@ -41,6 +41,9 @@ use crate::xds::scope::Dialect;
 const PASSTHROUGH: &str = "passthrough";
 /// The ending of the name of a cluster that carries opaque connections.
 pub(in crate::xds) const OPAQUE: &str = "/tcp";
+/// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
+/// about 100 KiB. Connections to further node ports are passed through.
+const NODE_PORT_LISTENERS: usize = 128;
 
 /// See `super::translate`.
 pub(crate) fn translate(
@@ -79,8 +82,11 @@ fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Transla
     match ListenerName::parse(&name)? {
         ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload, true),
         ListenerName::Outbound(workload) => outbound::redirected(mesh, name, &workload),
-        ListenerName::Address(at) => match mesh.vip_owner(&at.ip()) {
-            Some(service) => outbound::at_address(mesh, name, service, at, client),
+        ListenerName::Address(at) => match mesh.service_at(at) {
+            Some((service, port)) => {
+                let service = service.clone();
+                outbound::at_address(mesh, name, &ServicePort { service, port }, at, client)
+            }
             None => pod::listener(mesh, name, at),
         },
         ListenerName::Upstream(workload, listen) => {
@@ -101,14 +107,23 @@ pub(crate) fn unlogged(mesh: &Mesh, name: &Arc<str>) -> Option<Translated> {
 /// Where every client's view of the mesh begins: the listeners of services, and of pods behind headless ones.
 pub(crate) fn roots(mesh: &Mesh) -> BTreeSet<Link> {
     let services = mesh.services().iter().flat_map(|(service, entry)| {
-        let addresses = mesh.addresses_of(service).into_iter();
+        let external = entry.object.spec.exposure.addresses.iter().copied();
+        let addresses = mesh.addresses_of(service).into_iter().chain(external);
         let ports = &entry.object.spec.ports;
         addresses.flat_map(|ip| ports.iter().map(move |port| SocketAddr::new(ip, port.port)))
     });
     let addresses = services.chain(mesh.headless_addresses());
+    let addresses = addresses.chain(node_port_addresses(mesh));
     let listeners = addresses.map(|at| (TypeUrl::Listener, ListenerName::Address(at).resource()));
     let clusters = [PASSTHROUGH, NOWHERE].map(|name| (TypeUrl::Cluster, name.into()));
     listeners.chain(clusters).collect()
+}
+
+/// Returns the lowest node ports that fit [`NODE_PORT_LISTENERS`], each at every node.
+fn node_port_addresses(mesh: &Mesh) -> impl Iterator<Item = SocketAddr> + '_ {
+    let fitting = NODE_PORT_LISTENERS / mesh.node_ips().len().max(1);
+    let ports = mesh.node_ports().take(fitting);
+    ports.flat_map(|port| mesh.node_ips().map(move |ip| SocketAddr::new(ip, port)))
 }
 
 /// Where one client's does besides: its own listeners.

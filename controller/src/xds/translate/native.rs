@@ -46,10 +46,9 @@ pub(crate) fn translate(
             ListenerName::Inbound(workload) => inbound::translate(mesh, name, &workload),
             ListenerName::Host(service) => host::translate(mesh, name, &service),
             ListenerName::Port(port) => outbound::translate(mesh, name, &port, client),
-            ListenerName::Address(at) => match mesh.vip_owner(&at.ip()) {
-                Some(service) => {
+            ListenerName::Address(at) => match mesh.service_at(at) {
+                Some((service, port)) => {
                     let service = service.clone();
-                    let port = at.port();
                     outbound::translate(mesh, name, &ServicePort { service, port }, client)
                 }
                 None => pod::listener(mesh, name, &pods::at(mesh, at)?),

@@ -16,6 +16,7 @@ use xds_api::resource::Resource;
 use super::Translated;
 use super::any::locality;
 use super::policy::policy;
+use super::readiness::retain_eligible;
 use super::workload;
 use crate::model::kinds::{InternalTrafficPolicy, TrafficDistribution};
 use crate::model::{Endpoint, Mesh, Name};
@@ -103,6 +104,7 @@ pub(super) fn seen(
         let own_node = here.split_once(AT).map(|(_, node)| node);
         endpoints.retain(|endpoint| own_node == Some(endpoint.node.as_str()));
     }
+    retain_eligible(mesh, &port.service, &mut endpoints);
     let endpoints = endpoints.iter();
     let placed = endpoints.filter_map(|endpoint| Some((of(endpoint), told(endpoint)?)));
     groups(matters(mesh, port, here), placed)

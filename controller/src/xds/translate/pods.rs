@@ -128,6 +128,7 @@ pub(in crate::xds) fn endpoint(
         addresses: vec![port.at.ip()],
         port: port.at.port(),
         health: Health::Healthy,
+        draining: false,
         mesh: pod.mesh(),
         mesh_port: u16::try_from(pod.mesh_port).unwrap_or(0),
         identity: pod.identity.clone(),

@@ -19,8 +19,11 @@ use crate::model::tests::observe::{crowd, own_settings, pod, shop, source};
 use crate::model::tests::{Log, puts};
 use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
+mod cached;
 mod declared;
+mod exposure;
 mod promises;
+mod readiness;
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -66,19 +66,15 @@ pub(super) fn redirected(mesh: &Mesh, name: Arc<str>, workload: &Name) -> Option
     Some(Translated::new(Resource::new(name, &listener), Vec::new()))
 }
 
-/// A service's port at a virtual address.
+/// Translates the listener of a Service port at one of the Service's addresses.
 pub(super) fn at_address(
     mesh: &Mesh,
     name: Arc<str>,
-    service: &Name,
+    port: &ServicePort,
     at: SocketAddr,
     client: Option<&str>,
 ) -> Option<Translated> {
-    let port = ServicePort {
-        service: service.clone(),
-        port: at.port(),
-    };
-    towards(mesh, name, &port, client, unbound(at))
+    towards(mesh, name, port, client, unbound(at))
 }
 
 /// A listener whose connections come from `redirected`.

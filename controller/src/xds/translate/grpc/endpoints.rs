@@ -28,7 +28,10 @@ pub(in crate::xds::translate) fn translate(
     let mut endpoints = called(mesh, port).endpoints;
     // The workloads of a host share its mesh port, and gRPC refuses all endpoints where one address stands twice.
     let mut known = BTreeSet::new();
-    endpoints.retain(|one| one.health == Health::Healthy && known.insert(dial::at(one)));
+    // Draining endpoints come last, so that none displaces a ready one at the same address.
+    endpoints.sort_by_key(|one| one.draining);
+    let may_serve = |one: &Endpoint| one.health == Health::Healthy || one.draining;
+    endpoints.retain(|one| may_serve(one) && known.insert(dial::at(one)));
     let groups = nearness::seen(mesh, port, here, endpoints, lb_endpoint);
     Some(assignment(name, groups.into_iter().map(weighted).collect()))
 }

@@ -1,0 +1,150 @@
+//! Lookup of Kubernetes Services by external IP, load balancer IP and node port.
+//!
+//! kube-proxy sends a pod's connections to these addresses straight to the Service's endpoints. A
+//! sidecar does the same, so that it can use mTLS.
+
+use std::net::{IpAddr, SocketAddr};
+
+use imbl::{OrdMap, OrdSet};
+
+use super::kinds::ServiceSpec;
+use super::{Instance, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name};
+
+/// An index derived from Services and pods. It is never stored.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct ExposureIndex {
+    /// Services can share an address if their ports differ.
+    addresses: OrdMap<IpAddr, OrdSet<Name>>,
+    /// Kubernetes can reassign a node port before the mesh has seen its last owner deleted.
+    node_ports: OrdMap<u16, OrdSet<Name>>,
+    /// The pods that run on the node with each address.
+    nodes: OrdMap<IpAddr, OrdSet<Name>>,
+}
+
+impl ExposureIndex {
+    pub(super) fn add_service(&mut self, name: &Name, spec: &ServiceSpec) {
+        let exposure = &spec.exposure;
+        add(
+            &mut self.addresses,
+            exposure.addresses.iter().copied(),
+            name,
+        );
+        add(
+            &mut self.node_ports,
+            exposure.node_ports.keys().copied(),
+            name,
+        );
+    }
+
+    pub(super) fn remove_service(&mut self, name: &Name, spec: &ServiceSpec) {
+        let exposure = &spec.exposure;
+        remove(
+            &mut self.addresses,
+            exposure.addresses.iter().copied(),
+            name,
+        );
+        remove(
+            &mut self.node_ports,
+            exposure.node_ports.keys().copied(),
+            name,
+        );
+    }
+
+    pub(super) fn add_pod(&mut self, pod: &Instance) {
+        add(&mut self.nodes, pod.node_ips(), &pod.name);
+    }
+
+    pub(super) fn remove_pod(&mut self, pod: &Instance) {
+        remove(&mut self.nodes, pod.node_ips(), &pod.name);
+    }
+}
+
+type Owners<K> = OrdMap<K, OrdSet<Name>>;
+
+fn add<K: Ord + Clone>(index: &mut Owners<K>, keys: impl Iterator<Item = K>, name: &Name) {
+    for key in keys {
+        index.entry(key).or_default().insert(name.clone());
+    }
+}
+
+fn remove<K: Ord + Clone>(index: &mut Owners<K>, keys: impl Iterator<Item = K>, name: &Name) {
+    for key in keys {
+        let mut names = index.remove(&key).unwrap_or_default();
+        names.remove(name);
+        if !names.is_empty() {
+            index.insert(key, names);
+        }
+    }
+}
+
+impl Instance {
+    /// Returns the addresses of the node that a pod runs on.
+    pub fn node_ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        self.node_addresses
+            .iter()
+            .filter_map(|one| one.parse().ok())
+    }
+}
+
+impl Mesh {
+    /// Returns the Service and its port that a connection to `at` is meant for.
+    ///
+    /// Any namespace can claim any external IP, so virtual IPs, cluster IPs and the addresses of
+    /// meshed pods take precedence.
+    pub fn service_at(&self, at: SocketAddr) -> Option<(&Name, u16)> {
+        if let Some(service) = self.vip_owner(&at.ip()) {
+            return Some((service, at.port()));
+        }
+        if self.level < KUBE_PROXY_LEVEL {
+            return None;
+        }
+        let exposed = self.at_external_ip(at).or_else(|| self.at_node_port(at))?;
+        let pod = self.pod_at(&at.ip());
+        let is_meshed_pod = pod.is_some_and(|pod| pod.instance.mesh() != MeshMode::None);
+        (!is_meshed_pod).then_some(exposed)
+    }
+
+    fn at_external_ip(&self, at: SocketAddr) -> Option<(&Name, u16)> {
+        let mut names = self.exposure.addresses.get(&at.ip())?.iter();
+        names.find_map(|name| {
+            let port = self.services.get(name)?.object.spec.port(at.port())?;
+            Some((name, port.port))
+        })
+    }
+
+    fn at_node_port(&self, at: SocketAddr) -> Option<(&Name, u16)> {
+        let names = self.exposure.node_ports.get(&at.port())?.iter();
+        let services = names.filter_map(|name| self.services.get_key_value(name));
+        let (name, entry) = services.max_by_key(|(_, entry)| entry.changed_at)?;
+        let port = entry.object.spec.exposure.node_ports.get(&at.port())?;
+        self.is_node(&at.ip()).then_some((name, *port))
+    }
+
+    /// Returns whether an address belongs to a node that runs a pod.
+    pub fn is_node(&self, address: &IpAddr) -> bool {
+        self.exposure.nodes.contains_key(address)
+    }
+
+    /// Returns the addresses of all nodes that run a pod.
+    pub fn node_ips(&self) -> impl ExactSizeIterator<Item = IpAddr> + '_ {
+        self.exposure.nodes.keys().copied()
+    }
+
+    /// Returns the node ports of all Services, in ascending order.
+    pub fn node_ports(&self) -> impl Iterator<Item = u16> + '_ {
+        self.exposure.node_ports.keys().copied()
+    }
+
+    /// Returns the external IPs of a Service, and the nodes' addresses if it has node ports.
+    pub fn exposed_ips(&self, service: &Name) -> Vec<IpAddr> {
+        let Some(entry) = self.services.get(service) else {
+            return Vec::new();
+        };
+        let exposure = &entry.object.spec.exposure;
+        let mut ips: Vec<IpAddr> = exposure.addresses.iter().copied().collect();
+        if !exposure.node_ports.is_empty() {
+            ips.extend(self.node_ips());
+        }
+        ips
+    }
+}
