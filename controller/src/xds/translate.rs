@@ -5,6 +5,7 @@ mod any;
 mod calls;
 mod connections;
 mod cors;
+mod declared;
 mod dial;
 mod limits;
 mod matching;

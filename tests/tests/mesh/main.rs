@@ -28,6 +28,7 @@ mod members;
 mod mirrors;
 mod offers;
 mod opaque;
+mod opaque_ports;
 mod parents;
 mod pressure;
 mod recovery;

@@ -1,11 +1,10 @@
 //! What a workload is to those that call it: its identity, its ports and which of them take plain text.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use xds_api::maille::v1::Protocol;
 
-use super::protocol::{may_be_opaque, protocol};
-use super::rules::target_port;
+use super::protocol::protocol;
 use crate::model::kinds::mesh_settings::MtlsOverride;
 use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
@@ -66,35 +65,6 @@ pub(in crate::xds) fn protocols(
         }
     }
     protocols
-}
-
-/// The same for whoever serves them. Where only services say what is spoken, and all that do say HTTP, the first bytes tell which, and nothing else is taken.
-pub(in crate::xds) fn served(
-    mesh: &Mesh,
-    workload: &Name,
-    labels: &BTreeMap<String, String>,
-) -> BTreeMap<u16, Protocol> {
-    let services = mesh.services_selecting(&workload.namespace, labels);
-    let services = services
-        .into_iter()
-        .filter_map(|name| mesh.services().get(name));
-    let (mut http, mut opaque) = (BTreeSet::new(), BTreeSet::new());
-    for port in services.flat_map(|entry| &entry.object.spec.ports) {
-        let declared = match protocol(port.app_protocol) {
-            Protocol::Detect => continue,
-            declared if may_be_opaque(declared) => &mut opaque,
-            _ => &mut http,
-        };
-        declared.extend(target_port(mesh, workload, port));
-    }
-    let mut served = protocols(instance(mesh, workload), spec(mesh, workload));
-    for port in http.difference(&opaque) {
-        let protocol = served.entry(*port).or_insert(Protocol::Detect);
-        if *protocol == Protocol::Detect {
-            *protocol = Protocol::Http;
-        }
-    }
-    served
 }
 
 fn registered_protocol(protocol: model::Protocol) -> Protocol {

@@ -11,9 +11,10 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::super::any::number;
+use super::super::declared::served;
 use super::super::dial::sni;
 use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::workload::{access_log, mtls, overrides, served};
+use super::super::workload::{access_log, mtls, overrides, protocols, spec};
 use super::super::{Link, Translated, revoked};
 use super::access_log::Log;
 use super::tls::{from_anybody, from_callers};
@@ -39,6 +40,9 @@ struct Port<'a> {
     workload: &'a Name,
     number: u16,
     protocol: Protocol,
+    /// Whether meshed clients may send requests. If only a Service declares the port opaque, a
+    /// client can still detect HTTP when it calls another Service or the pod's address.
+    takes_mesh_requests: bool,
     access_log: AccessLog,
     recent: bool,
 }
@@ -64,6 +68,7 @@ pub(super) fn translate(
         true => access_log(mesh, workload, &labels),
         false => AccessLog::None,
     };
+    let own = protocols(Some(instance), spec(mesh, workload));
     let ports: Vec<Port> = served(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -72,6 +77,7 @@ pub(super) fn translate(
             workload,
             number,
             protocol,
+            takes_mesh_requests: own.get(&number).copied().is_none_or(may_be_http),
             access_log,
             recent,
         })
@@ -122,7 +128,7 @@ impl Port<'_> {
             filters,
             metadata: revoked::mark(self.mesh),
         };
-        let http = may_be_http(self.protocol).then(|| {
+        let http = self.takes_mesh_requests.then(|| {
             let forms = match self.protocol {
                 // A caller that knows nothing of the port takes a client that is slow to speak for an opaque one.
                 Protocol::Http => &ANY_FORM[..],
@@ -218,7 +224,7 @@ fn links(mesh: &Mesh, ports: &[Port]) -> Vec<Link> {
     for port in ports {
         links.push((TypeUrl::Cluster, port.cluster().into()));
         let mut rules = Vec::new();
-        if may_be_http(port.protocol) {
+        if port.takes_mesh_requests {
             rules.extend(authorization::names(port.workload, port.number, true));
         }
         if may_be_opaque(port.protocol) {

@@ -1,0 +1,123 @@
+//! The protocols of a workload's ports, as its own sidecar treats them.
+//!
+//! Only the workload and objects in its namespace can declare a protocol. A client therefore cannot
+//! turn off the server's HTTP checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use xds_api::maille::v1::Protocol;
+use xds_api::maille::v1::authorization_rule::Action;
+
+use super::protocol::{may_be_opaque, protocol};
+use super::rbac::about_requests;
+use super::rules::{Rules, target_port};
+use super::workload::{instance, protocols, spec};
+use crate::model::kinds::ServicePort;
+use crate::model::{Kind, Mesh, Name, ObjectKey};
+
+/// The feature level from which a Service's opaque ports are opaque to the server's sidecar too.
+const OPAQUE_PORTS_LEVEL: u32 = 2;
+
+/// Returns the protocol of every known port of a workload.
+///
+/// The workload's own declaration comes first. Otherwise a port is HTTP or opaque if all Services
+/// that declare it agree. An opaque port is still inspected if an authorization rule needs to see
+/// its methods or paths.
+pub(super) fn served(
+    mesh: &Mesh,
+    workload: &Name,
+    labels: &BTreeMap<String, String>,
+) -> BTreeMap<u16, Protocol> {
+    let ports = service_ports(mesh, workload, labels);
+    let (mut http, mut opaque) = (BTreeSet::new(), BTreeSet::new());
+    for (_, port, target) in &ports {
+        match protocol(port.app_protocol) {
+            Protocol::Detect => continue,
+            declared if may_be_opaque(declared) => opaque.insert(*target),
+            _ => http.insert(*target),
+        };
+    }
+    let mut served = protocols(instance(mesh, workload), spec(mesh, workload));
+    let mut declare = |port: u16, declared: Protocol| {
+        let protocol = served.entry(port).or_insert(declared);
+        if *protocol == Protocol::Detect {
+            *protocol = declared;
+        }
+    };
+    for port in http.difference(&opaque) {
+        declare(*port, Protocol::Http);
+    }
+    if mesh.level() >= OPAQUE_PORTS_LEVEL {
+        let routed = connection_routed(mesh, &workload.namespace);
+        for (service, port, target) in ports {
+            if routed.contains(&(service.clone(), port.port)) {
+                opaque.insert(target);
+            }
+        }
+        let rules = Rules::of(mesh, workload, labels);
+        for port in opaque.difference(&http) {
+            if !needs_requests(&rules, *port) {
+                declare(*port, Protocol::Tcp);
+            }
+        }
+    }
+    served
+}
+
+/// Returns the Service ports that lead to a workload, each with the workload's port.
+fn service_ports<'a>(
+    mesh: &'a Mesh,
+    workload: &Name,
+    labels: &BTreeMap<String, String>,
+) -> Vec<(&'a Name, &'a ServicePort, u16)> {
+    let mut found = Vec::new();
+    for service in mesh.services_selecting(&workload.namespace, labels) {
+        let entry = mesh.services().get(service);
+        for port in entry.into_iter().flat_map(|entry| &entry.object.spec.ports) {
+            found.extend(target_port(mesh, workload, port).map(|target| (service, port, target)));
+        }
+    }
+    let listed = mesh.slice_ports(workload).into_iter();
+    found.extend(listed.map(|one| (one.service, one.port, one.target)));
+    found
+}
+
+/// Returns the parent and backend ports of a namespace's TCPRoutes and TLSRoutes. Consumer routes
+/// and routes that are not in effect do not count.
+fn connection_routed(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
+    let first = || Name::new(namespace, "");
+    let is_here = |name: &&Name| name.namespace == namespace;
+    let tcp = mesh.tcp_routes().range(first()..).map(|(name, _)| name);
+    let tcp = tcp.take_while(is_here).map(|name| (Kind::TcpRoute, name));
+    let tls = mesh.tls_routes().range(first()..).map(|(name, _)| name);
+    let tls = tls.take_while(is_here).map(|name| (Kind::TlsRoute, name));
+    let mut routed = BTreeSet::new();
+    for (kind, name) in tcp.chain(tls) {
+        let route = ObjectKey::new(kind, name.clone());
+        let mut parents = Vec::new();
+        for service in mesh.services_routed_by(&route).iter().filter(is_here) {
+            let entry = mesh.services().get(service);
+            for port in entry.into_iter().flat_map(|entry| &entry.object.spec.ports) {
+                if mesh
+                    .routes_at(service, port.port, namespace)
+                    .contains(&&route)
+                {
+                    parents.push((service.clone(), port.port));
+                }
+            }
+        }
+        if !parents.is_empty() {
+            let backends = mesh.backends_of(&route).into_iter();
+            let backends = backends.filter(|(_, _, backend)| backend.refused.is_none());
+            routed.extend(backends.map(|(_, _, backend)| (backend.service(name), backend.port)));
+        }
+        routed.extend(parents);
+    }
+    routed
+}
+
+/// Returns whether an enforced rule of a port names methods or paths.
+fn needs_requests(rules: &Rules<'_>, port: u16) -> bool {
+    let mut rules = rules.for_port(port).into_iter();
+    rules.any(|rule| matches!(rule.action(), Action::Allow | Action::Deny) && about_requests(&rule))
+}
