@@ -13,6 +13,7 @@ mod liveness;
 pub mod mesh_version;
 pub mod no_proxy;
 pub mod pem;
+pub mod re2;
 pub mod spiffe;
 pub mod stderr;
 

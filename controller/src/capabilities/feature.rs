@@ -11,7 +11,6 @@ pub(crate) enum Feature {
     Ports,
     Requests,
     LongExpressions,
-    NestedClasses,
     Weights,
     AttemptLimits,
     Redirects,

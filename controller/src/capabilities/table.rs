@@ -18,9 +18,6 @@ const _: () = {
 const TOO_OFTEN: Kept = Otherwise(
     "the client rejects all routes of the port and keeps its previous configuration (see `maille proxies`); use fewer repetitions, or split the rule",
 );
-const NESTED: Kept = Otherwise(
-    "the operators are read as literal characters, so different strings match; list the characters in one class",
-);
 
 pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
     row(
@@ -44,13 +41,6 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         TOO_OFTEN,
     )
     .said(expressions::repeats_too_often),
-    row(
-        Feature::NestedClasses,
-        "regular expressions with nested character classes, such as `[a-z&&[^b]]`",
-        NESTED,
-        NESTED,
-    )
-    .said(expressions::nests_classes),
     row(
         Feature::Weights,
         "`HTTPRoute`: weights, `timeouts.request`",

@@ -2,6 +2,7 @@
 
 mod connections;
 mod cors;
+mod expressions;
 mod grpc_route;
 mod http_route;
 mod others;
@@ -43,6 +44,7 @@ impl Subject<'_> {
 /// Reports what contradicts itself in one object.
 pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
     let mut subject = Subject { node, findings };
+    expressions::check(object, &mut subject);
     match object {
         AnyObject::Service(object) => others::service(&object.spec, &mut subject),
         AnyObject::HttpRoute(object) => {

@@ -23,6 +23,8 @@ pub enum Format {
     ApiGroup,
     /// A path that starts with `/`.
     Path,
+    /// The replacement for a whole path. In a redirect it may include a query.
+    FullPath,
     /// What takes the place of a path's beginning: a path, or nothing.
     PathPrefix,
     /// A path's value: a path, or a regular expression; checked with its type.
@@ -65,7 +67,7 @@ impl Format {
             Self::LabelKey => "label key",
             Self::LabelValue => "label value",
             Self::PortName => "port name",
-            Self::Path => "path",
+            Self::Path | Self::FullPath => "path",
             Self::PathPrefix => "path, may be empty",
             Self::PathValue => "path or regular expression",
             Self::PathPattern => "path, or a prefix ending in `*`",
@@ -120,7 +122,9 @@ impl Format {
                 },
             ),
             Self::PathPrefix if text.is_empty() => Ok(()),
-            Self::Path | Self::PathPrefix => check_path(text),
+            Self::PathPrefix => check_replacement(text, "?#"),
+            Self::FullPath => check_replacement(text, "#"),
+            Self::Path => check_path(text),
             Self::PathPattern => check_path_pattern(text),
             Self::HeaderName => expect(is_token(text), || {
                 format!(
@@ -234,7 +238,7 @@ fn is_origin(text: &str) -> bool {
 
 fn check_path(text: &str) -> Result<(), String> {
     let clean = text.starts_with('/')
-        && !text.contains(['?', '#', ' ', '*'])
+        && !text.contains(['?', '#', ' '])
         && !text.contains("//")
         && !text.contains("/./")
         && !text.contains("/../")
@@ -243,15 +247,32 @@ fn check_path(text: &str) -> Result<(), String> {
         && !text.bytes().any(|byte| byte.is_ascii_control());
     expect(clean, || {
         format!(
-            "`{text}` is not a valid path; it must start with `/` and contain no query, `*`, `//`, or `.` or `..` segments"
+            "`{text}` is not a valid path; it must start with `/` and contain no query, `//`, or `.` or `..` segments"
         )
     })
+}
+
+/// Checks a path that a filter writes. Unlike a path in a match, it need not be normalised.
+fn check_replacement(text: &str, forbidden: &str) -> Result<(), String> {
+    let is_forbidden = |one: char| one == ' ' || one.is_ascii_control() || forbidden.contains(one);
+    expect(
+        text.starts_with('/') && !text.contains(is_forbidden),
+        || {
+            format!(
+                "`{text}` is not a valid path; start it with `/`, and percent-encode spaces and any of `{forbidden}`"
+            )
+        },
+    )
 }
 
 fn check_path_pattern(text: &str) -> Result<(), String> {
     let exact = text.strip_suffix('*').unwrap_or(text);
     if text == "*" {
         Ok(())
+    } else if exact.contains('*') {
+        Err(format!(
+            "`{text}` is not a valid path; `*` is allowed only at the end"
+        ))
     } else {
         check_path(exact)
     }

@@ -7,6 +7,7 @@ pub mod access_log;
 pub mod authorization_policy;
 pub mod duration;
 pub mod exposure;
+mod expressions;
 pub mod grpc_route;
 pub mod http_route;
 pub mod levels;

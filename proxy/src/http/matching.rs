@@ -85,12 +85,12 @@ fn header(wanted: &HeaderMatch, request: &Parts) -> bool {
         HeaderTest::Present(present) => return first.is_some() == *present,
         HeaderTest::Value(test) => test,
     };
-    let Some(first) = first.and_then(|value| value.to_str().ok()) else {
+    let Some(first) = first.and_then(|value| str::from_utf8(value.as_bytes()).ok()) else {
         return false;
     };
     let mut text = Cow::Borrowed(first);
     for value in values {
-        let Ok(value) = value.to_str() else {
+        let Ok(value) = str::from_utf8(value.as_bytes()) else {
             return false;
         };
         let text = text.to_mut();
@@ -189,6 +189,18 @@ mod tests {
             request("GET", "http://other.example/", &[("host", "shop.example")]),
             false,
         );
+    }
+
+    #[test]
+    fn a_header_value_is_matched_as_utf_8() {
+        let mut wanted = RouteMatch::prefix("/");
+        wanted.headers.push(HeaderMatch {
+            name: HeaderName::from_static("x-user"),
+            test: HeaderTest::Value(TextTest::Regex(regex("Zo.(,Zo.)?"))),
+        });
+        let user = ("x-user", "Zoë");
+        check(&wanted, request("GET", "/", &[user]), true);
+        check(&wanted, request("GET", "/", &[user, user]), true);
     }
 
     #[test]

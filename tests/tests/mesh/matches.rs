@@ -52,6 +52,18 @@ fn cases() -> Vec<Case> {
             left: &["GET /12/xy", "GET /z/12/x", "GET //x"],
         },
         Case {
+            name: "path-re2",
+            matches: path("RegularExpression", r"/{id}/[\w-.]+/\w+/\d{16}\b\Q+\E"),
+            taken: &["GET /{id}/a-b.c/d_1/0123456789012345+"],
+            left: &["GET /{id}/a/d-1/0123456789012345+", "GET /{id}/a/d/012+"],
+        },
+        Case {
+            name: "path-asterisk",
+            matches: path("PathPrefix", "/a/*"),
+            taken: &["GET /a/*", "GET /a/*/b"],
+            left: &["GET /a/b"],
+        },
+        Case {
             name: "method",
             matches: json!([{"method": "PUT"}]),
             taken: &["PUT /", "PUT /any/where"],

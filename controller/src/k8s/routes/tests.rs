@@ -97,6 +97,48 @@ fn what_an_api_server_completes_is_read_as_it_stands() {
 }
 
 #[test]
+fn rules_that_the_crds_accept_are_accepted() {
+    let path = |kind, value| json!({"matches": [{"path": {"type": kind, "value": value}}]});
+    let filter = |kind, field: &str, value| json!({"filters": [{"type": kind, field: value}]});
+    let full = |path| json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": path}});
+    for rule in [
+        path("RegularExpression", r"/users/\w+/orders/\w+"),
+        path("RegularExpression", r"/cards/\d{16}"),
+        path("RegularExpression", r"/{id}/[\w-.]{1,1000}/\Q+\E"),
+        path("PathPrefix", "/files/*"),
+        path("Exact", "/a*b"),
+        filter(
+            "RequestHeaderModifier",
+            "requestHeaderModifier",
+            json!({"set": []}),
+        ),
+        filter("CORS", "cors", json!({"exposeHeaders": ["*", "x-basket"]})),
+        filter("URLRewrite", "urlRewrite", json!({})),
+        filter("URLRewrite", "urlRewrite", full("/a//*")),
+        filter("RequestRedirect", "requestRedirect", full("/login?next=1")),
+    ] {
+        check(&route(json!([rule])), "as written");
+    }
+    let call = route(json!([{"matches": [{"method": {"service": ".shop.Cart"}}]}]));
+    check_with(&Grants::default(), Kind::GrpcRoute, &call, "as written");
+}
+
+#[test]
+fn a_rule_that_http_cannot_express_fails_alone() {
+    let header = json!({"add": [{"name": "X-Note", "value": "one\ntwo"}]});
+    let query = json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/a?b"}});
+    let rules = json!([
+        {"filters": [{"type": "ResponseHeaderModifier", "responseHeaderModifier": header}]},
+        {"backendRefs": [backend("web")]},
+    ]);
+    let field = "spec.rules[0].filters[0].responseHeaderModifier.add[0].value";
+    check(&route(rules), &format!("0 without {field}"));
+    let rules = json!([{"filters": [{"type": "URLRewrite", "urlRewrite": query}]}]);
+    let field = "spec.rules[0].filters[0].urlRewrite.path.replaceFullPath";
+    check(&route(rules), &format!("0 without {field}"));
+}
+
+#[test]
 fn what_no_api_server_would_ask_about_is_refused() {
     // Whoever reaches the webhook can ask about it all the same.
     check(&route(json!(["all"])), "refused: spec.rules[0]");

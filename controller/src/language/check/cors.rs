@@ -14,7 +14,6 @@ pub(super) fn check(cors: &Cors, rule: &Rule, at: &str, subject: &mut Subject<'_
         ("allowOrigins", &cors.allow_origins),
         ("allowMethods", &cors.allow_methods),
         ("allowHeaders", &cors.allow_headers),
-        ("exposeHeaders", &cors.expose_headers),
     ] {
         if list.len() > 1 && list.iter().any(|one| one == ALL) {
             let message =
@@ -26,7 +25,7 @@ pub(super) fn check(cors: &Cors, rule: &Rule, at: &str, subject: &mut Subject<'_
         let message = "no origins are allowed; set `allowOrigins`";
         subject.warning(at, message);
     }
-    if cors.allow_credentials && cors.expose_headers == [ALL] {
+    if cors.allow_credentials && cors.expose_headers.iter().any(|one| one == ALL) {
         let message = "with `allowCredentials`, browsers treat `*` as a literal header name; list the headers";
         subject.warning(format!("{at}.exposeHeaders"), message);
     }

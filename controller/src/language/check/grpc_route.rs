@@ -2,10 +2,7 @@
 
 use super::{
     Subject,
-    http_route::{
-        check_backends, check_counts, check_filters, check_regex, check_values, expressions,
-        may_be_compiled,
-    },
+    http_route::{check_backends, check_counts, check_filters, check_values},
     parents,
 };
 use crate::model::kinds::{
@@ -18,16 +15,6 @@ pub(super) fn check(spec: &GrpcRouteSpec, namespace: &str, subject: &mut Subject
     parents::check(&spec.parent_refs, namespace, subject);
     let matches = spec.rules.iter().map(|rule| rule.matches.len());
     check_counts(&matches.collect::<Vec<_>>(), subject);
-    let conditions = spec.rules.iter().flat_map(|rule| &rule.matches);
-    let counts = conditions.map(|one| {
-        let method = one.method.iter();
-        let method = method.filter(|method| method.match_type != ValueMatchType::Exact);
-        let parts = method.flat_map(|method| method.service.iter().chain(&method.method));
-        parts.count() + expressions(&one.headers)
-    });
-    if !may_be_compiled(counts.sum(), subject) {
-        return;
-    }
     for (index, rule) in spec.rules.iter().enumerate() {
         check_rule(rule, &format!("spec.rules[{index}]"), subject);
     }
@@ -60,23 +47,22 @@ fn check_method(method: &MethodMatch, at: &str, subject: &mut Subject<'_>) {
         ("method", &method.method, is_identifier),
     ];
     for (field, text, fits) in parts {
-        let Some(text) = text else { continue };
-        let problem = match method.match_type {
-            ValueMatchType::RegularExpression => check_regex(text),
-            ValueMatchType::Exact if fits(text) => Ok(()),
-            ValueMatchType::Exact => Err(format!(
+        if let Some(text) = text
+            && method.match_type == ValueMatchType::Exact
+            && !fits(text)
+        {
+            let message = format!(
                 "`{text}` is not a valid gRPC {field} name; use the name from the .proto file, including the package for a service, without `/`"
-            )),
-        };
-        if let Err(message) = problem {
+            );
             subject.error(format!("{at}.{field}"), message);
         }
     }
 }
 
-/// By Gateway API: identifiers with dots between.
+/// Checks Gateway API's pattern: identifiers separated by dots, with an optional leading dot.
 fn is_service(text: &str) -> bool {
-    text.len() <= 1024 && text.split('.').all(is_identifier)
+    let name = text.strip_prefix('.').unwrap_or(text);
+    text.len() <= 1024 && name.split('.').all(is_identifier)
 }
 
 fn is_identifier(text: &str) -> bool {

@@ -1,7 +1,5 @@
 //! `HTTPRoute` as a whole.
 
-use regex::RegexBuilder;
-
 use super::{Subject, parents};
 use crate::{
     language::format::Format,
@@ -9,16 +7,11 @@ use crate::{
         HttpRouteSpec,
         http_route::{
             Filter, Match, PathMatch, PathMatchType, PathModifier, Redirect, Rule, ValueMatch,
-            ValueMatchType, mirror::RequestMirror,
+            mirror::RequestMirror,
         },
     },
 };
 
-/// What a compiled expression may take: every proxy that is asked compiles it, and a program of this size is already odd.
-const REGEX_BYTES: usize = 64 * 1024;
-/// Regular expressions of one route, as many as it may have matches in Gateway API. The controller that leads compiles them before it hears more of
-/// Kubernetes: a route of thousands would take it seconds, at each change.
-const EXPRESSIONS: usize = 128;
 /// Rules of one route, as Gateway API has it.
 const RULES: usize = 16;
 /// Matches of one rule, as Gateway API has it.
@@ -30,15 +23,6 @@ pub(super) fn check(spec: &HttpRouteSpec, namespace: &str, subject: &mut Subject
     parents::check(&spec.parent_refs, namespace, subject);
     let matches = spec.rules.iter().map(|rule| rule.matches.len());
     check_counts(&matches.collect::<Vec<_>>(), subject);
-    let conditions = spec.rules.iter().flat_map(|rule| &rule.matches);
-    let counts = conditions.map(|one| {
-        let is_expression = |path: &&PathMatch| path.match_type == PathMatchType::RegularExpression;
-        let of_path = one.path.iter().filter(is_expression).count();
-        of_path + expressions(&one.headers) + expressions(&one.query_params)
-    });
-    if !may_be_compiled(counts.sum(), subject) {
-        return;
-    }
     for (index, rule) in spec.rules.iter().enumerate() {
         check_rule(rule, &format!("spec.rules[{index}]"), subject);
     }
@@ -63,24 +47,6 @@ pub(super) fn check_counts(matches: &[usize], subject: &mut Subject<'_>) {
         );
         subject.error(format!("spec.rules[{index}].matches"), message);
     }
-}
-
-/// How many of these values are regular expressions.
-pub(super) fn expressions(values: &[ValueMatch]) -> usize {
-    let is_expression = |one: &&ValueMatch| one.match_type == ValueMatchType::RegularExpression;
-    values.iter().filter(is_expression).count()
-}
-
-/// Whether a route has no more regular expressions than it may.
-pub(super) fn may_be_compiled(expressions: usize, subject: &mut Subject<'_>) -> bool {
-    let are_few = expressions <= EXPRESSIONS;
-    if !are_few {
-        let message = format!(
-            "a route can have at most {EXPRESSIONS} regular expressions, found {expressions}; split it into several routes"
-        );
-        subject.error("spec.rules", message);
-    }
-    are_few
 }
 
 fn check_rule(rule: &Rule, at: &str, subject: &mut Subject<'_>) {
@@ -120,12 +86,14 @@ fn check_match(condition: &Match, at: &str, subject: &mut Subject<'_>) {
 }
 
 fn check_path(path: &PathMatch, at: &str, subject: &mut Subject<'_>) {
-    let problem = match path.match_type {
-        PathMatchType::RegularExpression => check_regex(&path.value),
-        PathMatchType::Exact | PathMatchType::PathPrefix => Format::Path.check(&path.value),
-    };
-    if let Err(message) = problem {
+    if path.match_type == PathMatchType::RegularExpression {
+        return;
+    }
+    if let Err(message) = Format::Path.check(&path.value) {
         subject.error(at, message);
+    } else if path.value.contains('*') {
+        let message = "`*` matches only a literal asterisk; for a wildcard, use a PathPrefix without it, or a RegularExpression";
+        subject.warning(at, message);
     }
 }
 
@@ -143,37 +111,6 @@ pub(super) fn check_values(
     for (index, value) in values.iter().enumerate() {
         if value.name.is_empty() {
             subject.error(format!("{at}[{index}].name"), "the name is empty; set one");
-        }
-        if value.match_type == ValueMatchType::RegularExpression
-            && let Err(message) = check_regex(&value.value)
-        {
-            subject.error(format!("{at}[{index}].value"), message);
-        }
-    }
-}
-
-pub(super) fn check_regex(text: &str) -> Result<(), String> {
-    // The parser takes a hundred bytes for each of the text's.
-    if text.len() > REGEX_BYTES {
-        return Err("the regular expression is too large; split the rule".to_owned());
-    }
-    match RegexBuilder::new(text).size_limit(REGEX_BYTES).build() {
-        Ok(_) => Ok(()),
-        Err(regex::Error::CompiledTooBig(_)) => {
-            Err("the regular expression is too large; split the rule".to_owned())
-        }
-        Err(error) => {
-            // The parser's message draws several lines; its last one says what is wrong.
-            let text_of = error.to_string();
-            let last = text_of
-                .lines()
-                .last()
-                .unwrap_or_default()
-                .trim_start_matches("error: ")
-                .to_owned();
-            Err(format!(
-                "`{text}` is not a valid regular expression: {last}"
-            ))
         }
     }
 }
@@ -228,10 +165,16 @@ fn check_filter(filter: &Filter, rule: &Rule, at: &str, subject: &mut Subject<'_
             url_rewrite: rewrite,
         } => {
             if rewrite.hostname.is_none() && rewrite.path.is_none() {
-                subject.error(
+                subject.warning(
                     format!("{at}.urlRewrite"),
                     "this rewrite changes nothing; set `hostname` or `path`",
                 );
+            }
+            if let Some(PathModifier::ReplaceFullPath { replace_full_path }) = &rewrite.path
+                && replace_full_path.contains('?')
+            {
+                let message = "a rewrite cannot change the query; remove `?` and what follows it";
+                subject.error(format!("{at}.urlRewrite.path.replaceFullPath"), message);
             }
             check_prefix(
                 rewrite.path.as_ref(),
@@ -306,7 +249,7 @@ fn check_header_names(
         }
     }
     if all.is_empty() {
-        subject.error(
+        subject.warning(
             at,
             "this filter changes nothing; specify `set`, `add` or `remove`",
         );
@@ -399,35 +342,5 @@ pub(super) fn check_backends(rule: &Rule, at: &str, without: &str, subject: &mut
                 );
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_expression_of_megabytes_is_not_parsed() {
-        // By its parser it would be refused for another reason.
-        let refused = check_regex(&"(".repeat(REGEX_BYTES + 1));
-        assert!(refused.is_err_and(|why| why.len() < 100));
-    }
-
-    #[test]
-    fn more_expressions_than_a_route_may_have_are_not_parsed() {
-        let problems = |count: usize| {
-            let header =
-                |number: usize| format!("{{type: RegularExpression, name: n{number}, value: '('}}");
-            let headers: Vec<String> = (0..count).map(header).collect();
-            let text = format!(
-                "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: r}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{matches: [{{headers: [{}]}}]}}]}}\n",
-                headers.join(", ")
-            );
-            crate::language::read([("r.yaml", text.as_str())])
-                .problems
-                .len()
-        };
-        assert_eq!(problems(EXPRESSIONS), EXPRESSIONS);
-        assert_eq!(problems(EXPRESSIONS + 1), 1);
     }
 }

@@ -71,7 +71,7 @@ const METHOD_MATCH: &[Field] = &[
         "type",
         MATCH_TYPE,
         "`Exact`",
-        "The match type for both names. A regular expression (Rust `regex` syntax) must match the whole name.",
+        "The match type for both names. A regular expression (RE2 syntax) must match the whole name.",
     ),
     optional(
         "service",

@@ -115,7 +115,7 @@ const PATH_MATCH: &[Field] = &[
         "type",
         Shape::Choice(&["PathPrefix", "Exact", "RegularExpression"]),
         "`PathPrefix`",
-        "The match type. `PathPrefix` matches whole path segments. A regular expression (Rust `regex` syntax) must match the whole path.",
+        "The match type. `PathPrefix` matches whole path segments. A regular expression (RE2 syntax) must match the whole path.",
     ),
     optional(
         "value",
@@ -384,9 +384,9 @@ pub(super) const PATH_MODIFIER: Shape = Shape::Tagged(
         ),
         optional(
             "replaceFullPath",
-            Shape::Text(Format::Path),
+            Shape::Text(Format::FullPath),
             "none",
-            "The new path.",
+            "The new path. In a redirect it may include a query, which replaces the request's.",
         ),
         optional(
             "replacePrefixMatch",

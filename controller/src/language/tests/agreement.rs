@@ -83,7 +83,11 @@ const fn sample(format: Format) -> &'static str {
         | Format::HeaderName
         | Format::HeaderValue
         | Format::Hostname => "some",
-        Format::Path | Format::PathPrefix | Format::PathValue | Format::PathPattern => "/some",
+        Format::Path
+        | Format::FullPath
+        | Format::PathPrefix
+        | Format::PathValue
+        | Format::PathPattern => "/some",
         Format::Method => "GET",
         Format::ServerName => "*.example",
         Format::Origin => "https://*.example:8443",

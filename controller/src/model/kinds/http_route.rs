@@ -140,7 +140,7 @@ pub enum PathMatchType {
     /// Whole segments from the start: `/a` matches `/a` and `/a/b`, not `/ab`.
     #[default]
     PathPrefix,
-    /// The whole path, by a regular expression of Rust's `regex` syntax.
+    /// The whole path, by a regular expression in RE2 syntax.
     RegularExpression,
 }
 

@@ -10,6 +10,21 @@ use crate::model::kinds::http_route::{Match, PathMatch, PathMatchType, ValueMatc
 pub(in crate::xds) const POST: &str = "POST";
 /// A name that is not asked about: absent, or empty.
 const ANY: &str = "[^/]+";
+/// The feature level from which a leading dot in a service name is ignored.
+const LEADING_DOT_LEVEL: u32 = 2;
+
+/// Removes the dot that starts a fully qualified Protobuf name. A call's path does not have it.
+pub(in crate::xds) fn without_leading_dot(mut one: GrpcMatch, level: u32) -> GrpcMatch {
+    if level >= LEADING_DOT_LEVEL
+        && let Some(method) = &mut one.method
+        && method.match_type == ValueMatchType::Exact
+        && let Some(service) = &mut method.service
+        && service.starts_with('.')
+    {
+        service.remove(0);
+    }
+    one
+}
 
 /// A call is `POST /<service>/<method>`.
 pub(in crate::xds) fn as_request(one: &GrpcMatch) -> Match {

@@ -143,7 +143,7 @@ fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<Candidate<'a>
         }
         Kind::GrpcRoute => {
             let entry = mesh.grpc_routes().get(&route.name);
-            entry.map(|entry| calls(&route.name, &entry.object.spec))
+            entry.map(|entry| calls(&route.name, &entry.object.spec, mesh.level()))
         }
         Kind::TcpRoute => {
             let entry = mesh.tcp_routes().get(&route.name);
@@ -170,10 +170,11 @@ fn requests<'a>(route: &'a Name, spec: &'a HttpRouteSpec) -> Vec<Candidate<'a>> 
     all
 }
 
-fn calls<'a>(route: &'a Name, spec: &'a GrpcRouteSpec) -> Vec<Candidate<'a>> {
+fn calls<'a>(route: &'a Name, spec: &'a GrpcRouteSpec, level: u32) -> Vec<Candidate<'a>> {
     let mut all = Vec::new();
     for (rule_number, rule) in spec.rules.iter().enumerate() {
-        all.extend(or_any(&rule.matches).map(|condition| Candidate {
+        let conditions = or_any(&rule.matches).map(|one| calls::without_leading_dot(one, level));
+        all.extend(conditions.map(|condition| Candidate {
             route,
             rule_number,
             rule: Cow::Owned(rule.forward()),

@@ -187,6 +187,30 @@ fn a_redirect_leaves_the_requests_port() {
 }
 
 #[test]
+fn a_leading_dot_in_a_grpc_service_is_ignored_from_level_2() {
+    use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
+
+    let route = "apiVersion: gateway.networking.k8s.io/v1\nkind: GRPCRoute\nmetadata: {name: web, namespace: shop}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{matches: [{method: {service: .shop.Cart, method: Add}}]}]}\n";
+    let mut log = Log::new();
+    log.put(&format!("{SERVICES}---\n{route}"))
+        .accepted()
+        .unwrap();
+    for (level, expected) in [(1, "/.shop.Cart/Add"), (2, "/shop.Cart/Add")] {
+        log.set_level(level);
+        for dialect in Dialect::ALL {
+            let name = "shop/web:80".into();
+            let found = translate(dialect, log.state.mesh(), TypeUrl::Route, &name, None).unwrap();
+            let routes = RouteConfiguration::decode(found.resource.body().clone()).unwrap();
+            let condition = routes.virtual_hosts[0].routes[0].r#match.clone().unwrap();
+            assert_eq!(
+                condition.path_specifier,
+                Some(PathSpecifier::Path(expected.to_owned()))
+            );
+        }
+    }
+}
+
+#[test]
 fn a_header_is_what_was_written() {
     let filter = "{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-share, value: '50% %REQ(x)%'}]}}";
     let check = |dialect: Dialect, expected: &str| {

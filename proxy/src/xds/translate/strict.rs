@@ -7,11 +7,13 @@ use std::fmt;
 use std::time::Duration;
 use xds_api::envoy::config::core::v3::{ConfigSource, Metadata, config_source};
 use xds_api::google::protobuf;
+use xds_api::re2;
 
 /// Where the dialect puts what Envoy has no field for.
 pub(super) const METADATA: &str = "maille.v1";
-/// A compiled pattern larger than this would take more memory than a whole table of routes.
-const REGEX_SIZE: usize = 1 << 20;
+/// Bytes of a compiled pattern. Controllers accept a quarter of this, and join two patterns for a
+/// gRPC method match.
+const REGEX_SIZE: usize = 2 << 20;
 /// The longest duration that protobuf knows, in seconds: 10,000 years. Clocks can add it, and ten times as much.
 const LONGEST: u64 = 315_576_000_000;
 
@@ -176,22 +178,25 @@ pub(super) fn optional_duration(
     value.map(|value| duration(field, value)).transpose()
 }
 
-/// A pattern as it stands.
+/// Compiles an RE2 pattern.
 pub(super) fn regex(field: &str, pattern: &str) -> Result<Regex, Invalid> {
-    RegexBuilder::new(pattern)
-        .size_limit(REGEX_SIZE)
-        .build()
-        .or_else(|error| {
-            invalid(
-                field,
-                format!("{pattern:?} is not a valid regular expression: {error}"),
-            )
-        })
+    compile(field, pattern, &re2::translate(pattern))
 }
 
-/// A pattern that must match the whole text, as Envoy's matchers do.
+/// Compiles an RE2 pattern that must match the whole text, as in Envoy's matchers.
 pub(super) fn whole_regex(field: &str, pattern: &str) -> Result<Regex, Invalid> {
-    // The pattern alone first: an unbalanced one could become balanced by what is put around it.
-    regex(field, pattern)?;
-    regex(field, &format!("^(?:{pattern})$"))
+    let translated = re2::translate(pattern);
+    // Check the pattern alone first: the group around it could balance its parentheses.
+    compile(field, pattern, &translated)?;
+    compile(field, pattern, &format!("^(?:{translated})$"))
+}
+
+fn compile(field: &str, pattern: &str, translated: &str) -> Result<Regex, Invalid> {
+    let compiled = RegexBuilder::new(translated).size_limit(REGEX_SIZE).build();
+    compiled.or_else(|error| {
+        invalid(
+            field,
+            format!("{pattern:?} is not a valid regular expression: {error}"),
+        )
+    })
 }

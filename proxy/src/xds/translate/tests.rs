@@ -5,6 +5,7 @@ mod clusters;
 mod endpoint_lists;
 mod listeners;
 mod policies;
+mod regular_expressions;
 mod route_tables;
 
 use super::{Value, translate};

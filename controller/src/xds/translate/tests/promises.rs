@@ -119,7 +119,6 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             requests("matches: [{path: {type: Exact, value: /a.B/C}}], "),
         ],
         Feature::LongExpressions => expressions(["/a", "/a{1001}"]),
-        Feature::NestedClasses => expressions(["/[a]", "/[a-z&&[^b]]"]),
         Feature::Weights => [requests(""), requests("timeouts: {request: 1s}, ")],
         Feature::AttemptLimits => [requests(""), requests("timeouts: {backendRequest: 1s}, ")],
         Feature::Redirects => {
