@@ -1,8 +1,8 @@
-# The image that redirects a pod's traffic. It needs iptables and ip. After `make release`:
+# The image that redirects a pod's traffic. It needs iptables, nft and ip. After `make release`:
 #   docker build --file init/packaging/Dockerfile --tag maille-init target/release-bin
 FROM debian:12-slim
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends iptables iproute2 \
+ && apt-get install --yes --no-install-recommends iptables nftables iproute2 \
  && rm -rf /var/lib/apt/lists/*
 COPY maille-init /usr/bin/
 ENTRYPOINT ["/usr/bin/maille-init"]

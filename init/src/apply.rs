@@ -7,12 +7,15 @@ use std::{fmt::Write, thread};
 use ipnet::IpNet;
 
 use crate::{
-    args::{Args, Ipv6},
+    args::{Args, Backend, Ipv6, Variant},
     check::{self, Difference},
     failure::{EXIT_DIFFERS, EXIT_DONE, Failure},
+    firewall::Firewalls,
+    nftables::Ruleset,
     plan::{Family, Plan, Settings, plan},
+    policy::{self, PolicyRouting},
     render::{self, Table},
-    system::{self, Iptables, Ipv6State, Route},
+    system::{self, Ipv6State, Route},
     verify,
 };
 
@@ -27,12 +30,12 @@ pub struct Outcome {
     pub notes: Vec<String>,
 }
 
-/// One family with the programs that serve it and the table that they show.
+/// One family's installed firewall rules and policy routing.
 #[derive(Debug)]
 struct Side {
     family: Family,
-    iptables: Iptables,
-    table: Table,
+    firewalls: Firewalls,
+    policy: PolicyRouting,
 }
 
 /// One family's routes as they are.
@@ -111,22 +114,17 @@ fn simulate(settings: &Settings, args: &Args) -> Outcome {
     let mut data = String::new();
     for family in families {
         let plan = plan(settings, family);
-        let routes: String = plan
-            .routes
-            .iter()
-            .map(|net| {
-                format!(
-                    "# ip {}\n",
-                    system::route_arguments(family, &net.to_string()).join(" ")
-                )
-            })
-            .collect();
-        write!(
-            data,
-            "# {family}\n{routes}{}",
+        let routes = plan.routes.iter();
+        let routes = routes.map(|net| system::route_arguments(family, &net.to_string()).join(" "));
+        data += &format!("# {family}\n");
+        for command in routes.chain(policy::commands(&plan)) {
+            data += &format!("# ip {command}\n");
+        }
+        data += &if args.backend == Backend::Nftables {
+            Ruleset::planned(&plan).transaction(family)
+        } else {
             render::transaction(&plan, &Table::default())
-        )
-        .expect("writing to a string cannot fail");
+        };
     }
     Outcome {
         code: EXIT_DONE,
@@ -157,11 +155,11 @@ fn sides(args: &Args, notes: &mut Vec<String>) -> Result<Vec<Side>, Failure> {
     if !system::may_change_the_network()? {
         return Err(Failure::NotPermitted);
     }
-    let side = |family| {
-        Iptables::find(args.iptables, family).map(|(iptables, table)| Side {
+    let side = |family| -> Result<Side, Failure> {
+        Ok(Side {
             family,
-            iptables,
-            table,
+            firewalls: Firewalls::find(args.backend, args.iptables, family)?,
+            policy: PolicyRouting::read(family, args.preserve_source)?,
         })
     };
     let (v4, v6) = thread::scope(|scope| {
@@ -192,7 +190,7 @@ fn sides(args: &Args, notes: &mut Vec<String>) -> Result<Vec<Side>, Failure> {
 fn compare(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outcome, Failure> {
     for side in sides {
         let plan = plan(settings, side.family);
-        for difference in differences(&plan, &side.table, &Routes::look(&plan)?) {
+        for difference in differences(&plan, side, &Routes::look(&plan)?) {
             writeln!(outcome.data, "{}: {difference}", side.family)
                 .expect("writing to a string cannot fail");
             outcome.code = EXIT_DIFFERS;
@@ -207,8 +205,9 @@ fn compare(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<
     Ok(outcome)
 }
 
-fn differences(plan: &Plan, table: &Table, routes: &Routes) -> Vec<Difference> {
-    let mut differences = check::rules(plan, table);
+fn differences(plan: &Plan, side: &Side, routes: &Routes) -> Vec<Difference> {
+    let mut differences = side.firewalls.differences(plan);
+    differences.extend(side.policy.differences(&plan.policy_rules));
     for (network, found) in &routes.wanted {
         differences.extend(check::route(plan.family, network, found));
     }
@@ -223,23 +222,22 @@ fn set(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outc
     for side in sides {
         let plan = plan(settings, side.family);
         let routes = Routes::look(&plan)?;
-        if differences(&plan, &side.table, &routes).is_empty() {
+        if differences(&plan, side, &routes).is_empty() {
             outcome
                 .notes
                 .push(format!("{}: already up to date", side.family));
             continue;
         }
-        let transaction = render::transaction(&plan, &side.table);
-        // Each table is taken whole or not at all: committing the first is its test, and a pod waits for one program less.
+        // The first family needs no test: if its installation fails, no other has been changed.
         if !pending.is_empty() {
-            side.iptables.test(&transaction)?;
+            side.firewalls.test(&plan)?;
         }
         refuse_foreign_routes(&routes)?;
-        pending.push((side, routes, transaction));
+        pending.push((side, routes, plan));
     }
     let mut done: Option<Family> = None;
-    for (side, routes, transaction) in pending {
-        commit(side, &routes, &transaction).map_err(|failure| match done {
+    for (side, routes, plan) in pending {
+        let backend = commit(side, &routes, &plan).map_err(|failure| match done {
             None => failure,
             Some(done) => Failure::HalfDone {
                 done,
@@ -248,25 +246,28 @@ fn set(settings: &Settings, sides: &[Side], mut outcome: Outcome) -> Result<Outc
             },
         })?;
         done = Some(side.family);
-        outcome
-            .notes
-            .push(format!("{}: redirection installed", side.family));
+        outcome.notes.push(format!(
+            "{}: redirection installed with {backend}",
+            side.family
+        ));
     }
     Ok(outcome)
 }
 
-fn commit(side: &Side, routes: &Routes, transaction: &str) -> Result<(), Failure> {
+/// Installs one family's plan, and returns the name of the firewall backend.
+fn commit<'a>(side: &'a Side, routes: &Routes, plan: &Plan) -> Result<&'a str, Failure> {
     let set = || {
         for (network, _) in &routes.wanted {
             system::set_route(side.family, network)?;
         }
-        side.iptables.commit(transaction)
+        side.firewalls.install(plan)
     };
-    set().inspect_err(|_| routes.take_back(side.family))?;
+    let backend = set().inspect_err(|_| routes.take_back(side.family))?;
     for network in routes.stale() {
         system::delete_route(side.family, network)?;
     }
-    Ok(())
+    side.policy.install(&plan.policy_rules)?;
+    Ok(backend)
 }
 
 fn refuse_foreign_routes(routes: &Routes) -> Result<(), Failure> {
@@ -289,19 +290,23 @@ fn own_routes(family: Family) -> Result<Vec<Route>, Failure> {
     }
 }
 
-/// Takes away what is ours.
+/// Removes Maille's rules from every backend, and its routes.
 fn remove(args: &Args) -> Result<Outcome, Failure> {
+    let args = Args {
+        backend: Backend::Auto,
+        iptables: Variant::Auto,
+        ..args.clone()
+    };
     let mut outcome = Outcome::default();
-    for side in sides(args, &mut outcome.notes)? {
-        let transaction = render::removal(&side.table);
-        if let Some(transaction) = &transaction {
-            side.iptables.commit(transaction)?;
-        }
+    for side in sides(&args, &mut outcome.notes)? {
+        side.firewalls.remove()?;
+        side.policy.install(&[])?;
         let routes = own_routes(side.family)?;
         for route in &routes {
             system::delete_route(side.family, &route.dst)?;
         }
-        let what = if transaction.is_none() && routes.is_empty() {
+        let had_rules = side.firewalls.has_rules() || !side.policy.is_empty();
+        let what = if !had_rules && routes.is_empty() {
             "nothing to remove"
         } else {
             "redirection removed"

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
 
 use crate::{
@@ -28,6 +28,18 @@ pub enum Ipv6 {
     On,
     /// Never redirect IPv6. Existing IPv6 rules are not changed.
     Off,
+}
+
+/// The firewall backend that holds the rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Backend {
+    /// Use the backend that already has Maille's rules, otherwise iptables. Fall back to the other
+    /// backend if a program or a kernel module is missing.
+    Auto,
+    /// Use iptables, which needs the kernel's xtables modules.
+    Iptables,
+    /// Use native nftables, through the program `nft`.
+    Nftables,
 }
 
 /// The iptables variant to use.
@@ -60,11 +72,11 @@ Exit codes:
   1  --check found differences (printed to stdout), or --verify found no redirection
   2  invalid arguments
   3  permission denied: requires root, or the capabilities NET_ADMIN and NET_RAW
-  4  iptables or ip is not installed
-  5  the kernel lacks a required iptables table, match or target
+  4  a required program (iptables, nft or ip) is not installed
+  5  the kernel lacks a required iptables or nftables feature
   6  any other failure";
 
-/// Install the iptables rules that redirect traffic to the Maille sidecar, then exit.
+/// Install the firewall rules that redirect traffic to the Maille sidecar, then exit.
 ///
 /// Run this command in the network namespace whose traffic you want to redirect. It is idempotent.
 /// The rules are installed in one transaction per table and IP family.
@@ -183,7 +195,11 @@ pub struct Args {
     #[arg(long, value_enum, default_value = "auto")]
     pub ipv6: Ipv6,
 
-    /// The iptables variant to use.
+    /// The firewall backend to use. Maille's rules are removed from the other backend.
+    #[arg(long, value_enum, default_value = "auto")]
+    pub backend: Backend,
+
+    /// The iptables variant to use. `nft` and `legacy` imply --backend=iptables.
     #[arg(long, value_enum, default_value = "auto")]
     pub iptables: Variant,
 
@@ -191,8 +207,13 @@ pub struct Args {
     #[arg(long)]
     pub no_routes: bool,
 
-    /// Print the rules and routes for a machine that has none of Maille's yet. Changes nothing and
-    /// needs no privileges.
+    /// Route the application's replies back to the proxy when the proxy connects from the caller's
+    /// address. Required by the sidecar setting clientAddress.preservePorts.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false, action = ArgAction::Set)]
+    pub preserve_source: bool,
+
+    /// Print the rules and routes for a machine that has none of Maille's yet, in iptables syntax
+    /// unless --backend=nftables is set. Changes nothing and needs no privileges.
     #[arg(long, group = "action")]
     pub simulate: bool,
 
@@ -217,6 +238,11 @@ impl Args {
         let mut mistakes = Vec::new();
         self.check_ports(&mut mistakes);
         self.check_mode(&mut mistakes);
+        if self.backend == Backend::Nftables && self.iptables != Variant::Auto {
+            mistakes.push(
+                "--iptables selects an iptables variant, but --backend is nftables: remove one of the two".to_owned(),
+            );
+        }
         if let Some(range) = self
             .virtual_range
             .iter()
@@ -247,6 +273,7 @@ impl Args {
             skip_destinations: self.skip_destinations.clone(),
             skip_sources: self.skip_sources.clone(),
             routes: !self.no_routes,
+            preserve_source: self.preserve_source,
         })
     }
 
@@ -402,6 +429,11 @@ mod tests {
     fn contradictions_are_reported_all_at_once() {
         check("", &[]);
         check("--mode host --inbound-ports 8080,9000-9010", &[]);
+        check("--backend iptables --iptables nft", &[]);
+        check(
+            "--backend nftables --iptables nft",
+            &["--backend is nftables"],
+        );
         check("--inbound-ports 8080", &["--mode=host"]);
         check("--mode host --skip-outbound-ports 22", &["--mode=pod"]);
         check(
@@ -446,6 +478,18 @@ mod tests {
                 gid: Some(7)
             }
         );
+    }
+
+    #[test]
+    fn preserve_source_takes_an_optional_value() {
+        for (line, expected) in [
+            ("", false),
+            ("--preserve-source", true),
+            ("--preserve-source=true", true),
+            ("--preserve-source=false", false),
+        ] {
+            assert_eq!(parse(line).preserve_source, expected, "`{line}`");
+        }
     }
 
     #[test]

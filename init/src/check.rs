@@ -1,5 +1,7 @@
 //! What is there beside what shall be: every difference, named.
 
+pub mod nftables;
+
 use std::fmt;
 
 use crate::{
@@ -12,9 +14,18 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// A chain is missing.
-    NoChain(&'static str),
+    NoChain(String),
     /// A chain is there and should not be.
-    ExtraChain(&'static str),
+    ExtraChain(String),
+    /// An nftables chain has the wrong type, hook, priority or policy.
+    Hook {
+        /// The chain.
+        chain: String,
+        /// The planned declaration. `None` for a regular chain.
+        expected: Option<String>,
+        /// The installed declaration.
+        found: Option<String>,
+    },
     /// No jump leads to the chain, or a changed one.
     Jump {
         /// The chain.
@@ -27,7 +38,7 @@ pub enum Difference {
     /// A rule differs, is missing (`found` unset) or is too much (`expected` unset).
     Rule {
         /// The chain.
-        chain: &'static str,
+        chain: String,
         /// Counted from 1.
         position: usize,
         /// As it shall be.
@@ -44,6 +55,10 @@ pub enum Difference {
     },
     /// A route of ours is there and should not be.
     ExtraRoute(String),
+    /// The described object is planned, but not installed.
+    Missing(String),
+    /// The described object is installed, but not planned.
+    Extra(String),
 }
 
 impl fmt::Display for Difference {
@@ -53,6 +68,17 @@ impl fmt::Display for Difference {
             Difference::ExtraChain(chain) => {
                 write!(f, "unexpected chain {chain}")
             }
+            Difference::Hook {
+                chain,
+                expected,
+                found,
+            } => {
+                let [expected, found] =
+                    [expected, found].map(|hook| hook.as_deref().unwrap_or("no hook"));
+                write!(f, "chain {chain}: expected `{expected}`, found `{found}`")
+            }
+            Difference::Missing(object) => write!(f, "{object} is missing"),
+            Difference::Extra(object) => write!(f, "unexpected {object}"),
             Difference::Jump {
                 chain,
                 expected,
@@ -119,7 +145,7 @@ impl fmt::Display for Difference {
     }
 }
 
-/// Compares rules.
+/// Compares the installed iptables rules with the plan.
 pub fn rules(plan: &Plan, table: &Table) -> Vec<Difference> {
     let mut differences = Vec::new();
     for name in own_chains() {
@@ -128,8 +154,8 @@ pub fn rules(plan: &Plan, table: &Table) -> Vec<Difference> {
             table.rules(name),
         ) {
             (Some(chain), Some(found)) => compare(chain, found, table, &mut differences),
-            (Some(_), None) => differences.push(Difference::NoChain(name)),
-            (None, Some(_)) => differences.push(Difference::ExtraChain(name)),
+            (Some(_), None) => differences.push(Difference::NoChain(name.to_owned())),
+            (None, Some(_)) => differences.push(Difference::ExtraChain(name.to_owned())),
             (None, None) => {}
         }
     }
@@ -151,17 +177,20 @@ fn compare(chain: &Chain, found: &[String], table: &Table, differences: &mut Vec
         });
     }
     let expected: Vec<String> = chain.rules.iter().map(render::rule).collect();
-    for at in 0..expected.len().max(found.len()) {
-        let (expected, found) = (expected.get(at).cloned(), found.get(at).cloned());
-        if expected != found {
-            differences.push(Difference::Rule {
-                chain: chain.name,
-                position: at + 1,
-                expected,
-                found,
-            });
-        }
-    }
+    differences.extend(rule_differences(chain.name, &expected, found));
+}
+
+/// Compares two lists of rules, position by position.
+fn rule_differences(chain: &str, expected: &[String], found: &[String]) -> Vec<Difference> {
+    let positions = 0..expected.len().max(found.len());
+    let differing = positions.filter(|at| expected.get(*at) != found.get(*at));
+    let difference = |at: usize| Difference::Rule {
+        chain: chain.to_owned(),
+        position: at + 1,
+        expected: expected.get(at).cloned(),
+        found: found.get(at).cloned(),
+    };
+    differing.map(difference).collect()
 }
 
 /// Compares the route of one virtual range with what the main table holds for it.

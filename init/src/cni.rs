@@ -13,8 +13,9 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use crate::{
     apply::{self, Outcome},
     failure::{EXIT_REFUSED, Failure},
+    firewall::Firewalls,
     plan::Family,
-    system::{self, Iptables},
+    system,
 };
 use request::{Pod, Refusal, Request};
 
@@ -47,7 +48,7 @@ pub fn answer(
     }
 }
 
-/// This process is in the pod's network from here on, and so is every program that it calls. They are the node's.
+/// Redirects or checks one pod. The node's programs run in the pod's network namespace.
 fn serve(pod: &Pod) -> Result<(), Refusal> {
     enter(pod).map_err(|source| Failure::Io {
         what: format!(
@@ -57,9 +58,12 @@ fn serve(pod: &Pod) -> Result<(), Refusal> {
         source,
     })?;
     if pod.is_there {
-        // Another version of this program may have set others.
-        let (_, rules) = Iptables::find(pod.args.iptables, Family::V4)?;
-        return rules.is_ours().then_some(()).ok_or_else(Refusal::undone);
+        // The rules are not compared: another version of this program may have installed them.
+        let firewalls = Firewalls::find(pod.args.backend, pod.args.iptables, Family::V4)?;
+        return firewalls
+            .has_rules()
+            .then_some(())
+            .ok_or_else(Refusal::undone);
     }
     // Its own plugin may still be at it: some runtimes call both at once.
     system::raise_loopback()?;

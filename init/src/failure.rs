@@ -123,11 +123,18 @@ impl Failure {
             }
             Failure::ToolMissing { tool } if tool == "ip" => "install iproute2, or pass --no-routes if a default route exists".to_owned(),
             Failure::ToolMissing { .. } => {
-                "install iptables (Debian: apt-get install iptables), or select the installed variant with --iptables=nft|legacy".to_owned()
+                "install iptables or nftables (Debian: apt-get install iptables nftables), and check that --backend and --iptables select an installed program".to_owned()
+            }
+            Failure::Kernel { tool, .. } if tool == "ip" => {
+                "use a kernel with policy routing (CONFIG_IP_MULTIPLE_TABLES, CONFIG_IPV6_MULTIPLE_TABLES), which --preserve-source needs".to_owned()
+            }
+            Failure::Kernel { tool, .. } if tool == "nft" => {
+                "load the kernel modules (nf_tables nft_chain_nat nft_redir nft_fib_ipv4 nft_fib_ipv6 nft_ct), or use --backend=iptables; if the kernel has no IPv6, pass --ipv6=off".to_owned()
             }
             Failure::Kernel { .. } => {
                 "load the kernel modules (nft: nf_tables nft_chain_nat nft_compat xt_REDIRECT xt_owner xt_multiport xt_tcpudp xt_addrtype xt_comment; legacy: iptable_nat \
-                 ip6table_nat iptable_filter ip6table_filter), or try the other variant with --iptables=legacy|nft (pod annotation config.maille.dev/iptables); if the kernel has no IPv6, pass --ipv6=off"
+                 ip6table_nat iptable_filter ip6table_filter; for --preserve-source also xt_CT xt_connmark xt_mark), or install nftables and leave --backend and --iptables \
+                 (pod annotation config.maille.dev/iptables) at auto; if the kernel has no IPv6, pass --ipv6=off"
                     .to_owned()
             }
             Failure::Ipv6 { source } => {

@@ -1,5 +1,7 @@
 //! What shall be redirected, as values: from settings to chains of rules and routes. Pure; knows no iptables syntax.
 
+mod source;
+
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr},
@@ -7,6 +9,8 @@ use std::{
 };
 
 use ipnet::{IpNet, Ipv4Net};
+
+pub use source::{PolicyRule, SOURCE_CHAIN, ZONE_CHAIN};
 
 /// The chain that OUTPUT jumps to.
 pub const OUTBOUND_CHAIN: &str = "MAILLE_OUTBOUND";
@@ -181,6 +185,8 @@ pub struct Settings {
     pub skip_sources: Vec<IpNet>,
     /// Whether routes of the virtual ranges are wanted.
     pub routes: bool,
+    /// Whether the proxy may connect to the application from the caller's address.
+    pub preserve_source: bool,
 }
 
 /// TCP or UDP.
@@ -203,6 +209,12 @@ pub enum Target {
     Jump(&'static str),
     /// Lost without a word.
     Drop,
+    /// Sets the connection's mark, and continues with the next rule.
+    MarkConnection(u32),
+    /// Sets the packet's mark, and continues with the next rule.
+    MarkPacket(u32),
+    /// Tracks the connection's original direction in this conntrack zone.
+    Zone(u16),
 }
 
 /// One rule; what is unset matches everything.
@@ -230,6 +242,10 @@ pub struct Rule {
     pub opening: bool,
     /// The destination is an address of this host: what is only passing through is not ours.
     pub to_this_host: bool,
+    /// The source is not an address of this host.
+    pub foreign_source: bool,
+    /// The mark of the packet's connection.
+    pub connection_mark: Option<u32>,
     /// Where it goes.
     pub target: Target,
 }
@@ -248,6 +264,8 @@ impl Rule {
             gid: None,
             opening: false,
             to_this_host: false,
+            foreign_source: false,
+            connection_mark: None,
             target,
         }
     }
@@ -278,10 +296,12 @@ pub struct Chain {
 pub struct Plan {
     /// Which one.
     pub family: Family,
-    /// At most one for each way, and the guard; a way that redirects nothing has none.
+    /// The chains. A direction that redirects nothing has none.
     pub chains: Vec<Chain>,
     /// Networks that need a route to the loopback interface: without any route a connect fails before it could be redirected.
     pub routes: Vec<IpNet>,
+    /// The routing policy rules that return the application's replies to the proxy.
+    pub policy_rules: Vec<PolicyRule>,
 }
 
 /// Plans one family.
@@ -292,6 +312,7 @@ pub fn plan(settings: &Settings, family: Family) -> Plan {
     let chains = [outbound(settings, family), inbound, guard]
         .into_iter()
         .flatten()
+        .chain(source::chains(settings))
         .collect();
     let routes = if settings.routes {
         of_family(&settings.virtual_ranges, family)
@@ -304,6 +325,7 @@ pub fn plan(settings: &Settings, family: Family) -> Plan {
         family,
         chains,
         routes,
+        policy_rules: source::policy_rules(settings, family),
     }
 }
 

@@ -3,15 +3,18 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use crate::plan::{
-    Chain, GUARD_CHAIN, INBOUND_CHAIN, OUTBOUND_CHAIN, Plan, Rule, Target, Transport,
+    Chain, GUARD_CHAIN, INBOUND_CHAIN, OUTBOUND_CHAIN, Plan, Rule, SOURCE_CHAIN, Target, Transport,
+    ZONE_CHAIN,
 };
 
 /// The built-in chains that we hang our own on.
 const HOOKS: [&str; 3] = ["OUTPUT", "PREROUTING", "INPUT"];
 /// The chains that are ours, by the table that they stand in.
-const TABLES: [(&str, &[&str]); 2] = [
+const TABLES: [(&str, &[&str]); 4] = [
     ("nat", &[OUTBOUND_CHAIN, INBOUND_CHAIN]),
     ("filter", &[GUARD_CHAIN]),
+    ("raw", &[ZONE_CHAIN]),
+    ("mangle", &[SOURCE_CHAIN]),
 ];
 
 /// The chains that are ours.
@@ -110,6 +113,12 @@ pub fn rule(rule: &Rule) -> String {
     if rule.to_this_host {
         words.push("-m addrtype --dst-type LOCAL".to_owned());
     }
+    if rule.foreign_source {
+        words.push("-m addrtype ! --src-type LOCAL".to_owned());
+    }
+    if let Some(mark) = rule.connection_mark {
+        words.push(format!("-m connmark --mark {mark:#x}"));
+    }
     words.extend(rule.uid.map(|uid| format!("-m owner --uid-owner {uid}")));
     words.extend(rule.gid.map(|gid| format!("-m owner --gid-owner {gid}")));
     words.push(format!("-m comment --comment maille/{}", rule.purpose));
@@ -118,6 +127,9 @@ pub fn rule(rule: &Rule) -> String {
         Target::Redirect(port) => format!("-j REDIRECT --to-ports {port}"),
         Target::Jump(chain) => format!("-j {chain}"),
         Target::Drop => "-j DROP".to_owned(),
+        Target::MarkConnection(mark) => format!("-j CONNMARK --set-xmark {mark:#x}/0xffffffff"),
+        Target::MarkPacket(mark) => format!("-j MARK --set-xmark {mark:#x}/0xffffffff"),
+        Target::Zone(zone) => format!("-j CT --zone-orig {zone}"),
     });
     words.join(" ")
 }

@@ -1,133 +1,22 @@
-//! The programs and files that say and change what the kernel does: iptables, ip, /proc. Their complaints become typed failures.
+//! Runs the programs and reads the `/proc` files that show and change the kernel's network
+//! configuration, and turns their errors into typed failures.
 
 use std::{
-    env,
-    ffi::OsStr,
     fs::File,
-    io::{BufRead, BufReader, ErrorKind, Write},
+    io::{BufRead, BufReader, Write},
     net::{Ipv4Addr, Ipv6Addr},
     process::{Command, Output, Stdio},
 };
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{args::Variant, failure::Failure, plan::Family, render::Table};
+use crate::{failure::Failure, plan::Family};
 
-/// How long another holder of the xtables lock is waited for, seconds; a container runtime holds it for less than one.
-const LOCK_WAIT_SECONDS: u32 = 10;
-/// Marks our routes among those of others (rtnetlink's protocol numbers above 4 are free for administrators; see ip-route(8)).
-const ROUTE_PROTOCOL: &str = "74";
+/// Marks Maille's routes and policy rules. Protocol numbers above 4 are free (ip-route(8)).
+pub(crate) const ROUTE_PROTOCOL: &str = "74";
 /// CAP_NET_ADMIN's bit, capabilities(7).
 const CAP_NET_ADMIN: u32 = 12;
-
-/// iptables programs of one variant and family.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Iptables {
-    stem: String,
-}
-
-impl Iptables {
-    /// Finds the programs for a family: the variant that already holds our chains, else the first that works. Answers the table too.
-    pub fn find(variant: Variant, family: Family) -> Result<(Iptables, Table), Failure> {
-        let name = match family {
-            Family::V4 => "iptables",
-            Family::V6 => "ip6tables",
-        };
-        let path = env::var_os("PATH").unwrap_or_default();
-        let endings: &[&str] = match variant {
-            // One that the plain name leads to would be asked twice.
-            Variant::Auto => match variant_of(&format!("{name}-save"), &path) {
-                Some(Variant::Nft) => &["", "-legacy"],
-                Some(Variant::Legacy) => &["", "-nft"],
-                _ => &["", "-nft", "-legacy"],
-            },
-            Variant::Nft => &["-nft"],
-            Variant::Legacy => &["-legacy"],
-        };
-        let mut working = Vec::new();
-        let mut first_failure = None;
-        for ending in endings {
-            if *ending == "-legacy" && !working.is_empty() && !has_legacy_table(family) {
-                continue;
-            }
-            let programs = Iptables {
-                stem: format!("{name}{ending}"),
-            };
-            match programs.table() {
-                Ok(table) if table.is_ours() => return Ok((programs, table)),
-                Ok(table) => working.push((programs, table)),
-                Err(failure) => first_failure = first_failure.or(Some(failure)),
-            }
-        }
-        match (working.into_iter().next(), first_failure) {
-            (Some(found), _) => Ok(found),
-            (None, Some(failure)) => Err(failure),
-            (None, None) => Err(Failure::ToolMissing {
-                tool: name.to_owned(),
-            }),
-        }
-    }
-
-    /// The tables that can have chains of ours. Where none is in `nat` none is elsewhere, so that a new pod waits for one program less.
-    pub fn table(&self) -> Result<Table, Failure> {
-        let saved = |table| run(&format!("{}-save", self.stem), &["-t", table], None);
-        let nat = saved("nat")?;
-        let found = Table::parse(&nat);
-        match found.is_ours() {
-            true => Ok(Table::parse(&(nat + &saved("filter")?))),
-            false => Ok(found),
-        }
-    }
-
-    /// Has a transaction read without committing it. The kernel may refuse it all the same.
-    pub fn test(&self, transaction: &str) -> Result<(), Failure> {
-        self.restore(&["--test"], transaction)
-    }
-
-    /// Commits a transaction.
-    pub fn commit(&self, transaction: &str) -> Result<(), Failure> {
-        self.restore(&[], transaction)
-    }
-
-    fn restore(&self, extra: &[&str], transaction: &str) -> Result<(), Failure> {
-        let wait = format!("--wait={LOCK_WAIT_SECONDS}");
-        let arguments: Vec<&str> = ["--noflush", wait.as_str()]
-            .into_iter()
-            .chain(extra.iter().copied())
-            .collect();
-        run(
-            &format!("{}-restore", self.stem),
-            &arguments,
-            Some(transaction),
-        )
-        .map(drop)
-    }
-}
-
-/// Whether the legacy variant can have rules here. To ask its own program would make the table, in the network of each pod.
-fn has_legacy_table(family: Family) -> bool {
-    let list = match family {
-        Family::V4 => "/proc/net/ip_tables_names",
-        Family::V6 => "/proc/net/ip6_tables_names",
-    };
-    match std::fs::read_to_string(list) {
-        Ok(tables) => tables.lines().any(|table| table == "nat"),
-        // Without the list the kernel has no such tables; whoever may not read it has to ask.
-        Err(error) => error.kind() != ErrorKind::NotFound,
-    }
-}
-
-/// Which variant a program is, where the file that it leads to says so: these are iptables' own names (1.8).
-fn variant_of(program: &str, path: &OsStr) -> Option<Variant> {
-    let mut places = env::split_paths(path).map(|directory| directory.join(program));
-    let file = places.find_map(|place| place.canonicalize().ok())?;
-    match file.file_name()?.to_str()? {
-        "xtables-nft-multi" => Some(Variant::Nft),
-        "xtables-legacy-multi" => Some(Variant::Legacy),
-        _ => None,
-    }
-}
 
 /// One route as `ip -j route` prints it; what we do not look at is left out.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -152,27 +41,35 @@ impl Route {
     }
 }
 
-fn ip_family(family: Family) -> &'static str {
+/// Returns the option of `ip` that selects a family.
+pub(crate) fn ip_family(family: Family) -> &'static str {
     match family {
         Family::V4 => "-4",
         Family::V6 => "-6",
     }
 }
 
+/// Runs a listing command of `ip`, and parses its JSON output.
+pub(crate) fn list<T: DeserializeOwned>(
+    family: Family,
+    command: &[&str],
+) -> Result<Vec<T>, Failure> {
+    let text = run("ip", &[&["-j", ip_family(family)], command].concat(), None)?;
+    let json = if text.trim().is_empty() { "[]" } else { &text };
+    serde_json::from_str(json).map_err(|error| Failure::Refused {
+        tool: format!("ip {}", command.join(" ")),
+        said: format!("unexpected output ({error}): {text}"),
+    })
+}
+
 /// The routes of the main table for exactly this network, or, without one, all that are ours.
 pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, Failure> {
-    let mut arguments = vec!["-j", ip_family(family), "route", "show", "table", "main"];
+    let mut arguments = vec!["route", "show", "table", "main"];
     match network {
         Some(network) => arguments.extend(["exact", network]),
         None => arguments.extend(["proto", ROUTE_PROTOCOL]),
     }
-    let text = run("ip", &arguments, None)?;
-    let parsed: Result<Vec<Route>, _> =
-        serde_json::from_str(if text.trim().is_empty() { "[]" } else { &text });
-    let mut routes = parsed.map_err(|e| Failure::Refused {
-        tool: "ip route".to_owned(),
-        said: format!("unexpected output ({e}): {text}"),
-    })?;
+    let mut routes: Vec<Route> = list(family, &arguments)?;
     if network.is_none() {
         // When the listing is narrowed by protocol, `ip` leaves the protocol out.
         routes
@@ -355,7 +252,12 @@ fn read(path: &str) -> Result<String, Failure> {
     })
 }
 
-fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Result<String, Failure> {
+/// Runs a program with `input` on its stdin, and returns its stdout.
+pub(crate) fn run(
+    program: &str,
+    arguments: &[&str],
+    input: Option<&str>,
+) -> Result<String, Failure> {
     let io = |source: std::io::Error| match source.kind() {
         std::io::ErrorKind::NotFound => Failure::ToolMissing {
             tool: program.to_owned(),
@@ -391,10 +293,10 @@ fn run(program: &str, arguments: &[&str], input: Option<&str>) -> Result<String,
     Err(classify(program, &output))
 }
 
-/// Both variants of iptables tell by text only; these are their words (1.8).
+/// Classifies a failure by its message, because iptables and nft have no specific exit codes.
 fn classify(program: &str, output: &Output) -> Failure {
     const NOT_PERMITTED: [&str; 2] = ["Permission denied", "Operation not permitted"];
-    const KERNEL: [&str; 8] = [
+    const KERNEL: [&str; 12] = [
         "Table does not exist",
         "do you need to insmod",
         "can't initialize",
@@ -403,6 +305,10 @@ fn classify(program: &str, output: &Output) -> Failure {
         "No chain/target/match by that name",
         "Extension",
         "Couldn't load match",
+        "Couldn't load target",
+        "failed (No such file or directory)",
+        "Could not process rule: No such file or directory",
+        "Operation not supported",
     ];
     let said = String::from_utf8_lossy(&output.stderr);
     let said: Vec<&str> = said
@@ -430,22 +336,6 @@ fn classify(program: &str, output: &Output) -> Failure {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::path::Path;
-
-    #[test]
-    fn a_plain_name_is_of_the_variant_that_it_leads_to() {
-        let check = |program: &str, expected: Option<Variant>| {
-            let directory = tempfile::tempdir().unwrap();
-            std::fs::write(directory.path().join(program), "").unwrap();
-            let plain = directory.path().join("iptables-save");
-            std::os::unix::fs::symlink(program, plain).unwrap();
-            let path = env::join_paths([Path::new("/nowhere"), directory.path()]).unwrap();
-            assert_eq!(variant_of("iptables-save", &path), expected, "{program}");
-        };
-        check("xtables-nft-multi", Some(Variant::Nft));
-        check("xtables-legacy-multi", Some(Variant::Legacy));
-        check("iptables-wrapper", None);
-    }
 
     #[test]
     fn the_kernels_lists_of_routes_are_read_as_they_are_printed() {

@@ -70,6 +70,21 @@ fn only_the_named_name_servers_are_redirected() {
 }
 
 #[test]
+fn a_pod_with_native_nftables() {
+    insta::assert_snapshot!(simulate(
+        "--backend nftables --preserve-source --dns all --skip-inbound-ports 22,4567-4568 \
+         --skip-destinations 192.168.7.9/32,fd00:1::/32"
+    ));
+}
+
+#[test]
+fn a_host_that_preserves_the_source_address() {
+    insta::assert_snapshot!(simulate(
+        "--mode host --inbound-ports 8080,9000-9010 --preserve-source"
+    ));
+}
+
+#[test]
 fn what_was_done_counts_where_nobody_reads_of_it() {
     let (reader, writer) = io::pipe().unwrap();
     drop(reader);

@@ -50,7 +50,7 @@ fn target<'a>(plan: &'a Plan, hook: &str, packet: &Packet) -> Option<&'a Target>
 fn walk(plan: &Plan, hook: &str, packet: &Packet) -> Option<u16> {
     match target(plan, hook, packet)? {
         Target::Redirect(port) => Some(*port),
-        Target::Return | Target::Jump(_) | Target::Drop => None,
+        _ => None,
     }
 }
 
@@ -82,6 +82,7 @@ prop_compose! {
             inbound: if pod { Vec::new() } else { inbound },
             skip_inbound, skip_outbound, skip_destinations, skip_sources,
             routes: true,
+            preserve_source: false,
         }
     }
 }

@@ -4,7 +4,14 @@ use std::{fs::File, process::Command};
 
 use serde_json::{Value, json};
 
-use super::world::{APP, World};
+use super::{
+    backend::{Backend, on_each_backend},
+    world::{APP, World},
+};
+
+on_each_backend!(
+    a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights,
+);
 
 /// Calls the plugin as a runtime does for a pod with these annotations; answers the exit code and what it said.
 fn call(world: &World, command: &str, annotations: Value) -> (i32, Value) {
@@ -31,16 +38,14 @@ fn result() -> Value {
     json!({"cniVersion": "0.4.0", "ips": [{"version": "4", "address": "10.27.0.1/24"}]})
 }
 
-#[test]
-fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights() {
+fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights(backend: Backend) {
     let Some(world) = World::new() else { return };
     let verify = || {
-        let user = format!("setpriv --reuid {APP} --regid {APP} --clear-groups");
-        let (code, _, said) = world.init_by(&user, "--verify");
+        let (code, _, said) = world.init_by(&world.as_user(APP), "--verify");
         (code, said)
     };
     assert_eq!(call(&world, "ADD", Value::Null), (0, result()));
-    assert!(!world.saved("").contains("MAILLE"));
+    assert_eq!(world.backends_in_use(), []);
     let (code, said) = verify();
     assert_eq!(code, 1, "{said}");
     assert!(
@@ -50,7 +55,7 @@ fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights() 
 
     // As it is where the loopback interface's own plugin comes later.
     world.here("ip link set lo down");
-    let options = "--mode=pod --skip-inbound-ports=22";
+    let options = format!("--mode=pod --skip-inbound-ports=22 {}", backend.option());
     let meshed = json!({"maille.dev/redirection": options});
     assert_eq!(call(&world, "ADD", meshed.clone()), (0, result()));
     let (code, differs, _) = world.init(&format!("{options} --check"));
@@ -59,7 +64,11 @@ fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights() 
     assert_eq!(code, 0, "{said}");
 
     assert_eq!(call(&world, "CHECK", meshed.clone()), (0, Value::Null));
-    world.here("ip6tables -t nat -F MAILLE_OUTBOUND");
+    world.here(match backend {
+        Backend::IptablesNft => "ip6tables-nft -t nat -F MAILLE_OUTBOUND",
+        Backend::IptablesLegacy => "ip6tables-legacy -t nat -F MAILLE_OUTBOUND",
+        Backend::Nftables => "nft flush chain ip6 maille MAILLE_OUTBOUND",
+    });
     let (code, said) = verify();
     assert_eq!(code, 1, "IPv6 is not looked at: {said}");
     world.set("--remove");

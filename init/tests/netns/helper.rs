@@ -2,14 +2,14 @@
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket},
     time::Duration,
 };
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
-/// What the helper shall be: `listen <address>…`, `listen-late <address>`, `connect <tcp|udp> <address> [<source ip>]` or
-/// `connect stray <address> <source ip>`.
+/// Selects the helper's role: `listen <address>…`, `listen-late <address>`,
+/// `connect <tcp|udp|transparent> <address> [<source>]` or `connect stray <address> <source ip>`.
 pub(crate) const ROLE: &str = "MAILLE_INIT_TEST_ROLE";
 /// How long a connect may take, and the answer: milliseconds, unless other tests hold both cores.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -33,7 +33,10 @@ fn helper_program() {
             ));
         }
         ["connect", transport, to, source @ ..] => {
-            let source = source.first().map(|ip| ip.parse().unwrap());
+            let source = source.first().map(|text| {
+                let any_port = |_| SocketAddr::new(text.parse().unwrap(), 0);
+                text.parse().unwrap_or_else(any_port)
+            });
             tell(ask(transport, to.parse().unwrap(), source));
         }
         _ => panic!("no such role: {role}"),
@@ -54,7 +57,8 @@ fn listen(addresses: &[&str]) {
         std::thread::spawn(move || {
             for stream in tcp.incoming() {
                 let mut stream = stream.unwrap();
-                let text = format!("at {} meant for {}\n", address.port(), original(&stream));
+                let (port, peer) = (address.port(), stream.peer_addr().unwrap().ip());
+                let text = format!("at {port} meant for {} from {peer}\n", original(&stream));
                 // The other side may have gone already.
                 stream.write_all(text.as_bytes()).unwrap_or_default();
             }
@@ -87,6 +91,8 @@ fn bound(address: SocketAddr, kind: Type) -> Socket {
     if address.is_ipv6() {
         socket.set_only_v6(true).unwrap();
     }
+    // `--verify` leaves a connection in TIME_WAIT on the proxy's port.
+    socket.set_reuse_address(true).unwrap();
     socket.bind(&address.into()).unwrap();
     if kind == Type::STREAM {
         socket.listen(16).unwrap();
@@ -108,7 +114,7 @@ fn original(stream: &std::net::TcpStream) -> SocketAddr {
         .unwrap_or_else(|| stream.local_addr().unwrap())
 }
 
-fn ask(transport: &str, to: SocketAddr, source: Option<IpAddr>) -> std::io::Result<String> {
+fn ask(transport: &str, to: SocketAddr, source: Option<SocketAddr>) -> std::io::Result<String> {
     let (kind, any) = (
         if transport == "udp" {
             Type::DGRAM
@@ -118,13 +124,18 @@ fn ask(transport: &str, to: SocketAddr, source: Option<IpAddr>) -> std::io::Resu
         to.is_ipv4(),
     );
     let socket = Socket::new(Domain::for_address(to), kind, None)?;
+    match (transport, to) {
+        ("transparent", SocketAddr::V4(_)) => socket.set_ip_transparent_v4(true)?,
+        ("transparent", SocketAddr::V6(_)) => socket.set_ip_transparent_v6(true)?,
+        _ => {}
+    }
     if let Some(source) = source {
         assert_eq!(
             source.is_ipv4(),
             any,
             "source and destination are of one family"
         );
-        socket.bind(&SocketAddr::new(source, 0).into())?;
+        socket.bind(&source.into())?;
     }
     socket.set_read_timeout(Some(PATIENCE))?;
     socket.connect_timeout(&to.into(), PATIENCE)?;

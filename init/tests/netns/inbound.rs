@@ -1,19 +1,29 @@
 //! What becomes of connections that come in.
 
-use super::world::{APP, World, check};
+use super::{
+    backend::{Backend, on_each_backend},
+    world::{APP, World, check},
+};
+
+on_each_backend!(
+    a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own,
+    a_connection_that_the_proxy_had_before_the_rules_lives_on,
+    nobody_gets_past_the_proxy_behind_a_segment_that_opens_nothing,
+    a_host_redirects_registered_ports_only,
+);
 
 const LISTENERS: &str = "0.0.0.0:4743 [::]:4743 0.0.0.0:4791 [::]:4791 0.0.0.0:8080 [::]:8080 0.0.0.0:9005 [::]:9005 0.0.0.0:22 [::]:22";
 
-fn world(options: &str) -> Option<World> {
+fn world(backend: Backend, options: &str) -> Option<World> {
     let mut world = World::new()?;
-    world.set(options);
+    world.set(&format!("{options} {}", backend.option()));
     world.listen_here(LISTENERS);
     Some(world)
 }
 
-fn a_pod(variant: &str) {
+fn a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own(backend: Backend) {
     let options = "--skip-inbound-ports 22 --skip-sources 10.27.0.3/32";
-    let Some(world) = world(&format!("{options} --iptables {variant}")) else {
+    let Some(world) = world(backend, options) else {
         return;
     };
     check(
@@ -42,39 +52,30 @@ fn a_pod(variant: &str) {
     );
 }
 
-#[test]
-fn a_pod_redirects_all_but_what_is_skipped_and_the_proxys_own() {
-    a_pod("nft");
-}
-
-#[test]
-fn the_legacy_variant_does_the_same() {
-    a_pod("legacy");
-}
-
-#[test]
-fn a_connection_that_the_proxy_had_before_the_rules_lives_on() {
-    for variant in ["nft", "legacy"] {
-        for server in ["10.27.0.2:4700", "[fd27::2]:4700"] {
-            let Some(world) = World::new() else { return };
-            let heard = world.ask_and_set(server, &format!("--iptables {variant}"));
-            assert_eq!(heard, "late", "{variant}, from {server}");
-        }
+fn a_connection_that_the_proxy_had_before_the_rules_lives_on(backend: Backend) {
+    for server in ["10.27.0.2:4700", "[fd27::2]:4700"] {
+        let Some(world) = World::new() else { return };
+        assert_eq!(
+            world.ask_and_set(server, backend.option()),
+            "late",
+            "from {server}"
+        );
     }
 }
 
-#[test]
-fn nobody_gets_past_the_proxy_behind_a_segment_that_opens_nothing() {
-    let Some(world) = world("") else { return };
+fn nobody_gets_past_the_proxy_behind_a_segment_that_opens_nothing(backend: Backend) {
+    let Some(world) = world(backend, "") else {
+        return;
+    };
     let said = world.ask_after_stray("10.27.0.1:8080");
     assert!(!said.starts_with("at 8080"), "{said}");
 }
 
-#[test]
-fn a_host_redirects_registered_ports_only() {
-    let Some(world) =
-        world("--mode host --inbound-ports 8080,9000-9010 --skip-sources 10.27.0.3/32")
-    else {
+fn a_host_redirects_registered_ports_only(backend: Backend) {
+    let Some(world) = world(
+        backend,
+        "--mode host --inbound-ports 8080,9000-9010 --skip-sources 10.27.0.3/32",
+    ) else {
         return;
     };
     check(

@@ -2,9 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod backend;
 mod cni;
 mod helper;
 mod inbound;
+mod nftables;
 mod outbound;
 mod rules;
+mod selection;
+mod source;
 mod world;

@@ -1,6 +1,19 @@
 //! What becomes of connections that leave.
 
-use super::world::{APP, PROXY, World, check};
+use super::{
+    backend::{Backend, on_each_backend},
+    world::{APP, PROXY, World, check},
+};
+
+on_each_backend!(
+    a_pod_redirects_all_but_what_is_skipped_and_its_own,
+    a_host_redirects_virtual_addresses_only,
+    without_routes_a_connect_fails_before_it_could_be_redirected,
+    the_proxy_can_be_known_by_its_group,
+    dns_goes_to_the_proxy_except_from_the_proxy,
+    only_questions_to_the_named_servers_go_to_the_proxy,
+    a_namespace_with_no_address_but_loopback_reaches_virtual_addresses,
+);
 
 /// The proxy's listeners, and the application's own.
 const LISTENERS: &str = "127.0.0.1:4740 [::1]:4740 127.0.0.1:4753 [::1]:4753 127.0.0.1:8080 [::1]:8080 10.27.0.1:8080 [fd27::1]:8080";
@@ -8,17 +21,17 @@ const LISTENERS: &str = "127.0.0.1:4740 [::1]:4740 127.0.0.1:4753 [::1]:4753 127
 const SERVERS: &str =
     "10.27.0.2:80 10.27.0.2:22 10.27.0.3:80 10.27.0.2:53 [fd27::2]:80 [fd27::2]:22 [fd27::2]:53";
 
-fn world(options: &str) -> Option<World> {
+fn world(backend: Backend, options: &str) -> Option<World> {
     let mut world = World::new()?;
-    world.set(options);
+    world.set(&format!("{options} {}", backend.option()));
     world.listen_here(LISTENERS);
     world.listen_there(SERVERS);
     Some(world)
 }
 
-fn a_pod(variant: &str) {
+fn a_pod_redirects_all_but_what_is_skipped_and_its_own(backend: Backend) {
     let options = "--skip-outbound-ports 22 --skip-destinations 10.27.0.3/32";
-    let Some(world) = world(&format!("{options} --iptables {variant}")) else {
+    let Some(world) = world(backend, options) else {
         return;
     };
     check(
@@ -65,19 +78,8 @@ fn a_pod(variant: &str) {
     );
 }
 
-#[test]
-fn a_pod_redirects_all_but_what_is_skipped_and_its_own() {
-    a_pod("nft");
-}
-
-#[test]
-fn the_legacy_variant_does_the_same() {
-    a_pod("legacy");
-}
-
-#[test]
-fn a_host_redirects_virtual_addresses_only() {
-    let Some(world) = world("--mode host") else {
+fn a_host_redirects_virtual_addresses_only(backend: Backend) {
+    let Some(world) = world(backend, "--mode host") else {
         return;
     };
     check(
@@ -95,9 +97,8 @@ fn a_host_redirects_virtual_addresses_only() {
     );
 }
 
-#[test]
-fn without_routes_a_connect_fails_before_it_could_be_redirected() {
-    let Some(world) = world("--mode host --no-routes") else {
+fn without_routes_a_connect_fails_before_it_could_be_redirected(backend: Backend) {
+    let Some(world) = world(backend, "--mode host --no-routes") else {
         return;
     };
     check(
@@ -112,9 +113,8 @@ fn without_routes_a_connect_fails_before_it_could_be_redirected() {
     );
 }
 
-#[test]
-fn the_proxy_can_be_known_by_its_group() {
-    let Some(world) = world(&format!("--proxy-gid {APP}")) else {
+fn the_proxy_can_be_known_by_its_group(backend: Backend) {
+    let Some(world) = world(backend, &format!("--proxy-gid {APP}")) else {
         return;
     };
     check(&[("tcp 10.27.0.2:80", "at 80")], |what| {
@@ -125,9 +125,8 @@ fn the_proxy_can_be_known_by_its_group() {
     });
 }
 
-#[test]
-fn dns_goes_to_the_proxy_except_from_the_proxy() {
-    let Some(world) = world("--dns all --mode host") else {
+fn dns_goes_to_the_proxy_except_from_the_proxy(backend: Backend) {
+    let Some(world) = world(backend, "--dns all --mode host") else {
         return;
     };
     let questions = [
@@ -152,14 +151,16 @@ fn dns_goes_to_the_proxy_except_from_the_proxy() {
     });
 }
 
-#[test]
-fn only_questions_to_the_named_servers_go_to_the_proxy() {
+fn only_questions_to_the_named_servers_go_to_the_proxy(backend: Backend) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), "nameserver 127.0.0.53\nnameserver fd27::2\n").unwrap();
-    let Some(world) = world(&format!(
-        "--dns servers --resolv-conf {} --mode host",
-        file.path().display()
-    )) else {
+    let Some(world) = world(
+        backend,
+        &format!(
+            "--dns servers --resolv-conf {} --mode host",
+            file.path().display()
+        ),
+    ) else {
         return;
     };
     check(
@@ -174,9 +175,10 @@ fn only_questions_to_the_named_servers_go_to_the_proxy() {
     );
 }
 
-#[test]
-fn a_namespace_with_no_address_but_loopback_reaches_virtual_addresses() {
-    let Some(world) = world("") else { return };
+fn a_namespace_with_no_address_but_loopback_reaches_virtual_addresses(backend: Backend) {
+    let Some(world) = world(backend, "") else {
+        return;
+    };
     world.here("ip addr flush dev wire");
     check(
         &[

@@ -2,45 +2,52 @@
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
-use super::world::{PROXY, World};
+use super::{
+    backend::{Backend, on_each_backend},
+    world::{PROXY, World},
+};
 
-const VARIANTS: [(&str, &str); 2] = [("nft", "-nft"), ("legacy", "-legacy")];
+on_each_backend!(
+    set_twice_is_set_once_and_check_agrees,
+    other_options_replace_the_rules_and_leave_no_trace_of_the_old,
+    remove_leaves_only_what_others_set,
+    check_sees_a_namespace_where_nothing_was_set,
+);
+
 /// Every kind of rule.
-const FULL: &str = "--dns all --skip-inbound-ports 22,4567-4568 --skip-outbound-ports 25 --skip-destinations 10.1.0.0/16,fd00:1::/32 \
-                    --skip-sources 10.9.0.0/16,0.0.0.0/0 --proxy-uid 2740 --proxy-gid 2741";
+pub(crate) const FULL: &str = "--dns all --skip-inbound-ports 22,4567-4568 --skip-outbound-ports 25 --skip-destinations 10.1.0.0/16,fd00:1::/32,10.2.0.1/32 \
+                    --skip-sources 10.9.0.0/16,0.0.0.0/0 --proxy-uid 2740 --proxy-gid 2741 --preserve-source";
 
-#[test]
-fn set_twice_is_set_once_and_check_agrees() {
-    for (variant, ending) in VARIANTS {
-        let Some(world) = World::new() else { return };
-        let full = format!("{FULL} --iptables {variant}");
-        world.set(&full);
-        let once = world.saved(ending);
-        let (code, _, said) = world.init(&full);
-        assert_eq!(
-            (code, said.matches("already up to date").count()),
-            (0, 2),
-            "{variant}: {said}"
-        );
-        assert_eq!(world.saved(ending), once, "{variant}");
-        // What was set by a variant's name is found without it.
-        let (code, differs, _) = world.init(&format!("{FULL} --check"));
-        assert_eq!((code, differs.as_str()), (0, ""), "{variant}");
-    }
+fn set_twice_is_set_once_and_check_agrees(backend: Backend) {
+    let Some(world) = World::new() else { return };
+    let full = format!("{FULL} {}", backend.option());
+    world.set(&full);
+    assert_eq!(world.backends_in_use(), [backend]);
+    let once = world.rules(backend);
+    let (code, _, log) = world.init(&full);
+    assert_eq!(
+        (code, log.matches("already up to date").count()),
+        (0, 2),
+        "{log}"
+    );
+    assert_eq!(world.rules(backend), once);
+    // The rules are found without the option that selected their backend.
+    let (code, differences, _) = world.init(&format!("{FULL} --check"));
+    assert_eq!((code, differences.as_str()), (0, ""));
 }
 
-#[test]
-fn other_options_replace_the_rules_and_leave_no_trace_of_the_old() {
-    for (variant, ending) in VARIANTS {
-        let Some(world) = World::new() else { return };
-        let host = format!("--mode host --virtual-range 241.0.0.0/8 --iptables {variant}");
-        world.set(&host);
-        let fresh = (world.saved(ending), routes(&world));
-        world.set(&format!("{FULL} --iptables {variant}"));
-        assert_ne!(world.saved(ending), fresh.0, "{variant}");
-        world.set(&host);
-        assert_eq!((world.saved(ending), routes(&world)), fresh, "{variant}");
-    }
+fn other_options_replace_the_rules_and_leave_no_trace_of_the_old(backend: Backend) {
+    let Some(world) = World::new() else { return };
+    let host = format!(
+        "--mode host --virtual-range 241.0.0.0/8 {}",
+        backend.option()
+    );
+    world.set(&host);
+    let fresh = (world.rules(backend), world.routing());
+    world.set(&format!("{FULL} {}", backend.option()));
+    assert_ne!(world.rules(backend), fresh.0);
+    world.set(&host);
+    assert_eq!((world.rules(backend), world.routing()), fresh);
 }
 
 #[test]
@@ -54,51 +61,34 @@ fn a_network_gets_no_table_of_the_variant_that_is_not_used() {
     assert_eq!(tables.contains("nat"), is_legacy, "{tables}");
 }
 
-#[test]
-fn remove_leaves_only_what_others_set() {
-    for (variant, ending) in VARIANTS {
-        let Some(world) = World::new() else { return };
+fn remove_leaves_only_what_others_set(backend: Backend) {
+    let Some(world) = World::new() else { return };
+    let redirect = "-p tcp --dport 9 -j REDIRECT --to-ports 10";
+    for variant in ["nft", "legacy"] {
+        world.here(&format!("iptables-{variant} -t nat -A OUTPUT {redirect}"));
         world.here(&format!(
-            "iptables{ending} -t nat -A OUTPUT -p tcp --dport 9 -j REDIRECT --to-ports 10"
+            "ip6tables-{variant} -t nat -A PREROUTING {redirect}"
         ));
-        world.here(&format!(
-            "ip6tables{ending} -t nat -A PREROUTING -p tcp --dport 9 -j REDIRECT --to-ports 10"
-        ));
-        world.here("ip route add 10.99.0.0/16 dev lo");
-        let before = (
-            world.saved(ending),
-            world.here("ip route"),
-            world.here("ip -6 route"),
-        );
-        world.set(&format!("{FULL} --iptables {variant}"));
-        world.set("--remove");
-        assert_eq!(
-            (
-                world.saved(ending),
-                world.here("ip route"),
-                world.here("ip -6 route")
-            ),
-            before,
-            "{variant}"
-        );
-        for program in ["iptables", "ip6tables"] {
-            let left = world.here(&format!("{program}{ending}-save"));
-            assert!(!left.contains("MAILLE"), "{variant}: {left}");
-        }
-        let (code, _, said) = world.init("--remove");
-        assert_eq!(
-            (code, said.matches("nothing to remove").count()),
-            (0, 2),
-            "{said}"
-        );
     }
+    world.here("ip route add 10.99.0.0/16 dev lo");
+    let state = || (Backend::ALL.map(|each| world.rules(each)), world.routing());
+    let before = state();
+    world.set(&format!("{FULL} {}", backend.option()));
+    world.set("--remove");
+    assert_eq!(state(), before);
+    let (code, _, log) = world.init("--remove");
+    assert_eq!(
+        (code, log.matches("nothing to remove").count()),
+        (0, 2),
+        "{log}"
+    );
 }
 
 #[test]
 fn check_names_what_was_tampered_with_and_a_new_run_repairs_it() {
     let Some(world) = World::new() else { return };
     world.set(FULL);
-    let whole = world.saved("");
+    let whole = world.rules(Backend::IptablesNft);
     for (tampering, expected) in [
         (
             "iptables -t nat -D MAILLE_OUTBOUND 1",
@@ -150,7 +140,11 @@ fn check_names_what_was_tampered_with_and_a_new_run_repairs_it() {
         assert_eq!(code, 1, "after `{tampering}`: {differs}");
         assert!(differs.contains(expected), "after `{tampering}`: {differs}");
         world.set(FULL);
-        assert_eq!(world.saved(""), whole, "after `{tampering}`");
+        assert_eq!(
+            world.rules(Backend::IptablesNft),
+            whole,
+            "after `{tampering}`"
+        );
         assert_eq!(
             world.init(&format!("{FULL} --check")).0,
             0,
@@ -159,10 +153,9 @@ fn check_names_what_was_tampered_with_and_a_new_run_repairs_it() {
     }
 }
 
-#[test]
-fn check_sees_a_namespace_where_nothing_was_set() {
+fn check_sees_a_namespace_where_nothing_was_set(backend: Backend) {
     let Some(world) = World::new() else { return };
-    let (code, differs, _) = world.init("--check");
+    let (code, differs, _) = world.init(&format!("--check {}", backend.option()));
     assert_eq!(code, 1);
     for expected in [
         "IPv4: chain MAILLE_OUTBOUND is missing",
@@ -187,7 +180,7 @@ fn what_stands_in_the_way_is_named_with_its_remedy() {
             );
         }
         assert!(
-            !world.saved("").contains("MAILLE"),
+            world.backends_in_use().is_empty(),
             "`{wrapper} {arguments}` left something behind"
         );
     };
@@ -246,7 +239,7 @@ fn ipv6_is_left_out_where_it_is_off_and_refused_where_it_is_live_without_tools()
             && said.contains("config.maille.dev/ipv6"),
         "{said}"
     );
-    assert!(!world.saved("").contains("MAILLE"), "nothing is half done");
+    assert!(world.backends_in_use().is_empty(), "nothing is half done");
 
     let (code, _, said) = world.init_by(&without, "--ipv6 off");
     assert_eq!(code, 0, "{said}");
@@ -258,10 +251,4 @@ fn ipv6_is_left_out_where_it_is_off_and_refused_where_it_is_live_without_tools()
     assert!(said.contains("IPv6 is disabled"), "{said}");
     let (code, _, said) = world.init_by(&without, "--ipv6 on");
     assert_eq!(code, 4, "{said}");
-}
-
-fn routes(world: &World) -> String {
-    ["-4", "-6"]
-        .map(|family| world.here(&format!("ip {family} route show proto 74")))
-        .concat()
 }

@@ -7,12 +7,15 @@ use std::{
     sync::atomic::{AtomicU32, Ordering},
 };
 
-use super::helper::ROLE;
+use super::{backend::Backend, helper::ROLE};
 
 /// The user that the tests take for the proxy's.
 pub(crate) const PROXY: u32 = 2740;
 /// The user that the tests take for an application's.
 pub(crate) const APP: u32 = 1740;
+
+/// Maps a pod's user and group IDs to the node's, as `hostUsers: false` does.
+const ID_MAP: &str = "0 500000 65536";
 
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
@@ -20,6 +23,8 @@ pub(crate) struct World {
     here: String,
     there: String,
     children: Vec<Child>,
+    /// A process in the user namespace that owns `here`, if that is not the test's own.
+    user_namespace: Option<u32>,
     // The binaries may lie in a directory that only root may enter, and the programs run as other users.
     copies: tempfile::TempDir,
 }
@@ -28,6 +33,15 @@ impl World {
     /// Two namespaces joined by a veth pair: 10.27.0.1 and fd27::1 here, 10.27.0.2, 10.27.0.3 and fd27::2 there. No default routes.
     /// `None` where namespaces cannot be made; that is a failure where CI=true.
     pub(crate) fn new() -> Option<World> {
+        World::create(false)
+    }
+
+    /// Creates a world in which `here` belongs to a new user namespace, and its helpers run there.
+    pub(crate) fn with_user_namespace() -> Option<World> {
+        World::create(true)
+    }
+
+    fn create(has_user_namespace: bool) -> Option<World> {
         if let Err(reason) = possible() {
             assert!(
                 std::env::var("CI").as_deref() != Ok("true"),
@@ -39,14 +53,21 @@ impl World {
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let name = |end: &str| format!("mi{}-{number}{end}", std::process::id());
-        let world = World {
+        let mut world = World {
             here: name("h"),
             there: name("t"),
             children: Vec::new(),
+            user_namespace: None,
             copies: copies(),
         };
+        if has_user_namespace {
+            let pid = world.create_user_namespace();
+            must("ip", &["netns", "attach", &world.here, &pid.to_string()]);
+        } else {
+            must("ip", &["netns", "add", &world.here]);
+        }
+        must("ip", &["netns", "add", &world.there]);
         for netns in [&world.here, &world.there] {
-            must("ip", &["netns", "add", netns]);
             must("ip", &["-n", netns, "link", "set", "lo", "up"]);
         }
         must(
@@ -88,6 +109,38 @@ impl World {
             }
         }
         Some(world)
+    }
+
+    /// Starts a process in new user and network namespaces, and returns its ID.
+    fn create_user_namespace(&mut self) -> u32 {
+        let mut holder = Command::new("unshare")
+            .args([
+                "--user",
+                "--net",
+                "sh",
+                "-c",
+                "echo ANSWER unshared; exec cat",
+            ])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (pid, output) = (holder.id(), holder.stdout.take().unwrap());
+        self.children.push(holder);
+        assert_eq!(answer(BufReader::new(output)).as_deref(), Some("unshared"));
+        for map in ["uid_map", "gid_map"] {
+            std::fs::write(format!("/proc/{pid}/{map}"), ID_MAP).unwrap();
+        }
+        self.user_namespace = Some(pid);
+        pid
+    }
+
+    /// Returns the wrapper that runs a program here with this user and group ID, as the pod sees them.
+    pub(crate) fn as_user(&self, id: u32) -> String {
+        let enter = self
+            .user_namespace
+            .map(|pid| format!("nsenter --user --target {pid}"));
+        format!("{} {}", enter.unwrap_or_default(), setpriv(id))
     }
 
     /// Runs a program here and answers what it printed; it must succeed.
@@ -135,15 +188,29 @@ impl World {
         assert_eq!(code, 0, "maille-init {arguments}: {said}");
     }
 
-    /// The `nat` tables of both families without the comments that carry the time, by one variant's programs.
-    pub(crate) fn saved(&self, ending: &str) -> String {
-        let both =
-            ["iptables", "ip6tables"].map(|name| self.here(&format!("{name}{ending}-save -t nat")));
-        both.concat()
-            .lines()
-            .filter(|line| !line.starts_with('#'))
-            .map(|line| format!("{line}\n"))
-            .collect()
+    /// Returns a backend's rules in both families, without the lines that hold times or counters.
+    pub(crate) fn rules(&self, backend: Backend) -> String {
+        let listings = backend
+            .list_commands()
+            .map(|command| self.try_here(command).stdout);
+        let listings = String::from_utf8(listings.concat()).unwrap();
+        let is_rule =
+            |line: &&str| line.starts_with(":MAILLE") || !line.starts_with(['#', ':', '*', 'C']);
+        listings.split_inclusive('\n').filter(is_rule).collect()
+    }
+
+    /// Returns the backends that hold anything of Maille's.
+    pub(crate) fn backends_in_use(&self) -> Vec<Backend> {
+        let is_used = |backend: &Backend| self.rules(*backend).to_lowercase().contains("maille");
+        Backend::ALL.into_iter().filter(is_used).collect()
+    }
+
+    /// Returns the policy rules and the routes via `lo` of all tables, in both families.
+    pub(crate) fn routing(&self) -> String {
+        let commands = ["-4 rule", "-6 rule", "route show table all dev lo"];
+        commands
+            .map(|command| self.here(&format!("ip {command}")))
+            .concat()
     }
 
     /// Starts listeners here.
@@ -187,19 +254,49 @@ impl World {
 
     /// Has the proxy connect from here to a server there, runs `maille-init` here, and answers what the proxy hears from that server afterwards.
     pub(crate) fn ask_and_set(&self, to: &str, arguments: &str) -> String {
-        let mut server = self.helper(&self.there, 0, &format!("listen-late {to}"));
+        let proxy = self.helper(&self.here, PROXY, &format!("connect tcp {to}"));
+        self.while_connected(&self.there, to, proxy, || self.set(arguments))
+    }
+
+    /// Connects from there to a server here on `address`, and runs `action` while the connection is
+    /// open. Returns what the client receives afterwards.
+    pub(crate) fn ask_there_during(
+        &self,
+        address: &str,
+        what: &str,
+        action: impl FnOnce(),
+    ) -> String {
+        let client = self.helper(&self.there, APP, &format!("connect {what}"));
+        self.while_connected(&self.here, address, client, action)
+    }
+
+    fn while_connected(
+        &self,
+        netns: &str,
+        address: &str,
+        mut client: Command,
+        action: impl FnOnce(),
+    ) -> String {
+        let mut server = self.helper(netns, 0, &format!("listen-late {address}"));
         let server = server.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut server = server.spawn().unwrap();
-        let mut said = BufReader::new(server.stdout.take().unwrap());
-        assert_eq!(answer(&mut said).as_deref(), Some("listening"), "on {to}");
-        let mut proxy = self.helper(&self.here, PROXY, &format!("connect tcp {to}"));
-        let proxy = proxy.stdout(Stdio::piped()).spawn().unwrap();
-        assert_eq!(answer(&mut said).as_deref(), Some("connected"), "to {to}");
-        self.set(arguments);
+        let mut output = BufReader::new(server.stdout.take().unwrap());
+        assert_eq!(
+            answer(&mut output).as_deref(),
+            Some("listening"),
+            "on {address}"
+        );
+        let client = client.stdout(Stdio::piped()).spawn().unwrap();
+        assert_eq!(
+            answer(&mut output).as_deref(),
+            Some("connected"),
+            "to {address}"
+        );
+        action();
         drop(server.stdin.take());
-        let heard = proxy.wait_with_output().unwrap();
+        let received = client.wait_with_output().unwrap();
         server.wait().unwrap();
-        answer(heard.stdout.as_slice()).unwrap()
+        answer(received.stdout.as_slice()).unwrap()
     }
 
     fn ask(&self, netns: &str, uid: u32, what: &str) -> String {
@@ -212,19 +309,18 @@ impl World {
     }
 
     fn helper(&self, netns: &str, uid: u32, role: &str) -> Command {
-        let id = uid.to_string();
+        let user = if netns == self.here {
+            self.as_user(uid)
+        } else {
+            setpriv(uid)
+        };
         let mut command = Command::new("ip");
-        command.args([
-            "netns",
-            "exec",
-            netns,
-            "setpriv",
-            "--reuid",
-            &id,
-            "--regid",
-            &id,
-            "--clear-groups",
-        ]);
+        command
+            .args(["netns", "exec", netns])
+            .args(user.split_whitespace());
+        if role.starts_with("connect transparent") {
+            command.args(["--inh-caps=+net_raw", "--ambient-caps=+net_raw"]);
+        }
         command
             .arg(self.copy("helper"))
             .args(["--exact", "helper::helper_program", "--nocapture"])
@@ -276,6 +372,10 @@ pub(crate) fn check(cases: &[(&str, &str)], ask: impl Fn(&str) -> String) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
+fn setpriv(id: u32) -> String {
+    format!("setpriv --reuid {id} --regid {id} --clear-groups")
+}
+
 fn answer(output: impl BufRead) -> Option<String> {
     output
         .lines()
@@ -304,6 +404,7 @@ fn possible() -> Result<(), String> {
     for tool in [
         "ip",
         "setpriv",
+        "nft",
         "iptables-nft-restore",
         "iptables-legacy-restore",
         "ip6tables-nft-restore",

@@ -151,11 +151,23 @@ pub(super) const SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "firewall-backend",
+        linkerd: &[],
+        form: "`auto`, `iptables` or `nftables`",
+        default: "`auto`",
+        meaning: "The firewall backend that `maille-init` uses. `auto` tries iptables, then native nftables.",
+        read: |settings, text| {
+            let backend = one_of(text, &["auto", "iptables", "nftables"])?;
+            settings.redirection.insert("backend", backend);
+            Ok(())
+        },
+    },
+    Setting {
         name: "iptables",
         linkerd: &[],
         form: "`auto`, `nft` or `legacy`",
         default: "`auto`",
-        meaning: "The iptables backend that `maille-init` uses.",
+        meaning: "The iptables variant that `maille-init` uses.",
         read: |settings, text| {
             let variant = one_of(text, &["auto", "nft", "legacy"])?;
             settings.redirection.insert("iptables", variant);

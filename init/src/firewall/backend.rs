@@ -1,0 +1,90 @@
+//! One firewall backend in one family, with the rules that it held when it was read.
+
+use super::iptables::Iptables;
+use crate::{
+    check::{self, Difference},
+    failure::Failure,
+    nftables::{self, Ruleset},
+    plan::{Family, Plan},
+    render::{self, Table},
+    system::run,
+};
+
+/// A backend whose programs work here.
+#[derive(Debug)]
+pub(super) enum Firewall {
+    Iptables(Iptables, Table),
+    /// The ruleset is `None` if Maille's table does not exist.
+    Nftables(Family, Option<Ruleset>),
+}
+
+impl Firewall {
+    pub(super) fn read_iptables(programs: Iptables) -> Result<Self, Failure> {
+        let table = programs.read()?;
+        Ok(Self::Iptables(programs, table))
+    }
+
+    pub(super) fn read_nftables(family: Family) -> Result<Self, Failure> {
+        let table = nftables::table(family);
+        let tables = run("nft", &["list", "tables"], None)?;
+        if !tables.lines().any(|line| line == table) {
+            return Ok(Self::Nftables(family, None));
+        }
+        let arguments = ["--numeric-protocol", "--numeric-priority", "list", table];
+        let listing = run("nft", &arguments, None)?;
+        Ok(Self::Nftables(family, Some(Ruleset::parse(&listing))))
+    }
+
+    /// Returns the name for messages.
+    pub(super) fn name(&self) -> &str {
+        match self {
+            Self::Iptables(programs, _) => &programs.stem,
+            Self::Nftables(..) => "nftables",
+        }
+    }
+
+    /// Returns whether the backend held any of Maille's rules.
+    pub(super) fn has_rules(&self) -> bool {
+        match self {
+            Self::Iptables(_, table) => table.is_ours(),
+            Self::Nftables(_, ruleset) => ruleset.is_some(),
+        }
+    }
+
+    pub(super) fn differences(&self, plan: &Plan) -> Vec<Difference> {
+        match self {
+            Self::Iptables(_, table) => check::rules(plan, table),
+            Self::Nftables(_, Some(ruleset)) => check::nftables::differences(plan, ruleset),
+            Self::Nftables(_, None) => check::nftables::differences(plan, &Ruleset::default()),
+        }
+    }
+
+    /// Installs a plan, or with `test_only` just checks that the backend accepts it.
+    pub(super) fn install(&self, plan: &Plan, test_only: bool) -> Result<(), Failure> {
+        match self {
+            Self::Iptables(programs, table) => {
+                programs.restore(&render::transaction(plan, table), test_only)
+            }
+            Self::Nftables(family, _) => load(&Ruleset::planned(plan), *family, test_only),
+        }
+    }
+
+    /// Removes Maille's rules.
+    pub(super) fn remove(&self) -> Result<(), Failure> {
+        match self {
+            // Read again: a failed installation may have committed some of its tables.
+            Self::Iptables(programs, _) => match render::removal(&programs.read()?) {
+                Some(transaction) => programs.restore(&transaction, false),
+                None => Ok(()),
+            },
+            Self::Nftables(family, Some(_)) => load(&Ruleset::default(), *family, false),
+            Self::Nftables(_, None) => Ok(()),
+        }
+    }
+}
+
+fn load(ruleset: &Ruleset, family: Family, test_only: bool) -> Result<(), Failure> {
+    let mut arguments = vec!["--file", "-"];
+    arguments.extend(test_only.then_some("--check"));
+    run("nft", &arguments, Some(&ruleset.transaction(family))).map(drop)
+}

@@ -1,0 +1,49 @@
+//! `--check` against a native nftables table that was changed by hand.
+
+use super::{backend::Backend, rules::FULL, world::World};
+
+#[test]
+fn check_names_each_change_and_a_new_run_repairs_it() {
+    let Some(world) = World::new() else { return };
+    let options = format!("{FULL} --backend=nftables");
+    world.set(&options);
+    let intact = world.rules(Backend::Nftables);
+    for (change, expected) in [
+        (
+            "insert rule ip maille MAILLE_OUTBOUND return",
+            "IPv4: MAILLE_OUTBOUND rule 1: expected `meta skuid 2740 return",
+        ),
+        (
+            "add rule ip6 maille MAILLE_GUARD_HOOK drop",
+            "IPv6: MAILLE_GUARD_HOOK rule 2 is unexpected: `drop`",
+        ),
+        (
+            "flush chain ip6 maille MAILLE_INBOUND",
+            "IPv6: MAILLE_INBOUND rule 1 is missing",
+        ),
+        (
+            "delete chain ip maille MAILLE_INBOUND_HOOK",
+            "IPv4: chain MAILLE_INBOUND_HOOK is missing",
+        ),
+        ("add chain ip maille other", "IPv4: unexpected chain other"),
+        (
+            "add chain ip maille MAILLE_GUARD_HOOK { policy drop; }",
+            "found `type filter hook input priority 0; policy drop;`",
+        ),
+        (
+            "add table ip maille { flags dormant; }",
+            "IPv4: unexpected table content `flags dormant`",
+        ),
+        ("flush ruleset", "IPv6: chain MAILLE_OUTBOUND is missing"),
+    ] {
+        world.here(&format!("nft {change}"));
+        let (code, differences, _) = world.init(&format!("{options} --check"));
+        assert_eq!(code, 1, "after `{change}`");
+        assert!(
+            differences.contains(expected),
+            "after `{change}`: {differences}"
+        );
+        world.set(&options);
+        assert_eq!(world.rules(Backend::Nftables), intact, "after `{change}`");
+    }
+}
