@@ -3,12 +3,11 @@
 //! Nobody is asked what a pod wants: it stands in an annotation that the injector writes and the runtime passes on.
 
 mod conflist;
+mod namespace;
 pub mod node;
 mod request;
 
-use std::{fs::File, io::Read, os::fd::AsFd};
-
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::io::Read;
 
 use crate::{
     apply::{self, Outcome},
@@ -50,7 +49,7 @@ pub fn answer(
 
 /// Redirects or checks one pod. The node's programs run in the pod's network namespace.
 fn serve(pod: &Pod) -> Result<(), Refusal> {
-    enter(pod).map_err(|source| Failure::Io {
+    namespace::enter(&pod.network).map_err(|source| Failure::Io {
         what: format!(
             "cannot enter the network namespace {}",
             pod.network.display()
@@ -69,10 +68,4 @@ fn serve(pod: &Pod) -> Result<(), Refusal> {
     system::raise_loopback()?;
     apply::run(&pod.args)?;
     Ok(())
-}
-
-fn enter(pod: &Pod) -> std::io::Result<()> {
-    let network = File::open(&pod.network)?;
-    let kind = Some(LinkNameSpaceType::Network);
-    Ok(move_into_link_name_space(network.as_fd(), kind)?)
 }

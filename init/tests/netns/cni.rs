@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 
 use super::{
     backend::{Backend, on_each_backend},
-    world::{APP, World},
+    world::{APP, PROXY, World, check},
 };
 
 on_each_backend!(
     a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights,
+    a_pod_with_its_own_user_namespace_is_redirected,
 );
 
 /// Calls the plugin as a runtime does for a pod with these annotations; answers the exit code and what it said.
@@ -76,4 +77,43 @@ fn a_pod_is_redirected_as_its_annotation_says_and_can_see_that_without_rights(ba
     assert_eq!((code, &said["code"]), (6, &json!(100)));
     let text = said["msg"].as_str().unwrap();
     assert!(text.contains("no longer redirected"), "{text}");
+}
+
+fn a_pod_with_its_own_user_namespace_is_redirected(backend: Backend) {
+    for owner in ["uid", "gid"] {
+        let Some(mut world) = World::with_user_namespace() else {
+            return;
+        };
+        let options = format!(
+            "--proxy-{owner}={PROXY} --preserve-source=true {}",
+            backend.option()
+        );
+        let meshed = json!({"maille.dev/redirection": options});
+        assert_eq!(call(&world, "ADD", meshed.clone()), (0, result()));
+        assert_eq!(call(&world, "CHECK", meshed), (0, Value::Null));
+        assert_eq!(world.backends_in_use(), [backend]);
+        let (code, _, log) = world.init_by(&world.as_user(APP), "--verify");
+        assert_eq!(code, 0, "{log}");
+
+        world.listen_here("127.0.0.1:4740 [::1]:4740 0.0.0.0:4743 0.0.0.0:8080");
+        world.listen_there("10.27.0.2:80 [fd27::2]:80");
+        check(
+            &[
+                ("tcp 10.27.0.2:80", "at 4740"),
+                ("tcp [fd27::2]:80", "at 4740"),
+            ],
+            |what| world.ask_here(APP, what),
+        );
+        check(
+            &[
+                ("tcp 10.27.0.2:80", "at 80 "),
+                ("tcp [fd27::2]:80", "at 80 "),
+                ("transparent 10.27.0.1:8080 10.27.0.2", "at 8080"),
+            ],
+            |what| world.ask_here(PROXY, what),
+        );
+        check(&[("tcp 10.27.0.1:8080", "at 4743")], |what| {
+            world.ask_there(what)
+        });
+    }
 }
