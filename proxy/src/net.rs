@@ -5,6 +5,7 @@ mod listening;
 mod owner;
 mod prefixed;
 mod redirected;
+pub(crate) mod transparent;
 
 pub use kept::{Kept, tell_started};
 pub use listening::others_listen;

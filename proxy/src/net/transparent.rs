@@ -1,0 +1,127 @@
+//! Connections to the local application from the caller's address (`IP_TRANSPARENT`).
+//!
+//! The replies return to the proxy only if `maille-init --preserve-source` has run. Its rules
+//! recognize these connections by the proxy's user and the non-local source, so the proxy sets no
+//! socket mark.
+
+use rustix::thread::{CapabilitySet, capabilities, clear_ambient_capability_set, set_capabilities};
+use socket2::SockRef;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use tokio::net::{TcpSocket, TcpStream};
+
+/// Raises `CAP_NET_RAW`, which `IP_TRANSPARENT` requires, from permitted to effective.
+///
+/// Capabilities belong to a thread, so call this before any other thread starts.
+pub(crate) fn acquire_capability() -> io::Result<()> {
+    let mut sets = capabilities(None)?;
+    if !sets.permitted.contains(CapabilitySet::NET_RAW) {
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "clientAddress.preservePorts requires the capability CAP_NET_RAW; in a container, add \
+             NET_RAW to securityContext.capabilities.add; with systemd, set \
+             AmbientCapabilities=CAP_NET_RAW and CapabilityBoundingSet=CAP_NET_RAW",
+        ));
+    }
+    sets.effective |= CapabilitySet::NET_RAW;
+    set_capabilities(None, sets)?;
+    // The commands of exec health checks must not inherit the capability.
+    Ok(clear_ambient_capability_set()?)
+}
+
+/// Connects to `destination` from an ephemeral port of `source`, which need not be a local address.
+///
+/// Both addresses must be of one family. The caller applies the timeout.
+pub(crate) async fn connect_from(source: IpAddr, destination: SocketAddr) -> io::Result<TcpStream> {
+    let source = source.to_canonical();
+    if source.is_ipv4() != destination.is_ipv4() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("cannot connect from {source} to {destination}: the address families differ"),
+        ));
+    }
+    let stream = bind(source)?.connect(destination).await?;
+    super::tune(&stream)?;
+    Ok(stream)
+}
+
+fn bind(source: IpAddr) -> io::Result<TcpSocket> {
+    let socket = if source.is_ipv4() {
+        let socket = TcpSocket::new_v4()?;
+        SockRef::from(&socket).set_ip_transparent_v4(true)?;
+        socket
+    } else {
+        let socket = TcpSocket::new_v6()?;
+        SockRef::from(&socket).set_ip_transparent_v6(true)?;
+        socket
+    };
+    socket.bind(SocketAddr::new(source, 0))?;
+    Ok(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::io::Write;
+    use tokio::net::TcpListener;
+
+    /// Returns whether this thread has the capability. In CI, it must.
+    fn is_privileged() -> bool {
+        let is_privileged = acquire_capability().is_ok();
+        if !is_privileged {
+            assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "needs root");
+            // The test harness hides what `eprintln!` prints in a test that passes.
+            writeln!(io::stderr(), "SKIPPED: needs CAP_NET_RAW").ok();
+        }
+        is_privileged
+    }
+
+    #[test]
+    fn a_permitted_capability_is_enough_to_bind_a_foreign_address() {
+        if !is_privileged() {
+            return;
+        }
+        let restrict = |permitted| {
+            let mut sets = capabilities(None).unwrap();
+            (sets.permitted, sets.effective) = (permitted, CapabilitySet::empty());
+            set_capabilities(None, sets).unwrap();
+        };
+        let test = move || {
+            for source in ["192.0.2.7", "2001:db8::7"] {
+                let source: IpAddr = source.parse().unwrap();
+                restrict(CapabilitySet::NET_RAW);
+                let denied = bind(source).unwrap_err();
+                assert_eq!(denied.kind(), io::ErrorKind::PermissionDenied);
+                acquire_capability().unwrap();
+                assert_eq!(bind(source).unwrap().local_addr().unwrap().ip(), source);
+            }
+            restrict(CapabilitySet::empty());
+            let error = acquire_capability().unwrap_err().to_string();
+            assert!(error.contains("AmbientCapabilities=CAP_NET_RAW"), "{error}");
+        };
+        // The capabilities are dropped only for this thread.
+        std::thread::spawn(test).join().unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_server_sees_the_given_source() {
+        if !is_privileged() {
+            return;
+        }
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for source in ["127.0.0.9", "::ffff:127.0.0.9"] {
+            let connecting = connect_from(source.parse().unwrap(), listener.local_addr().unwrap());
+            assert!(connecting.await.unwrap().nodelay().unwrap());
+            let (_, peer) = listener.accept().await.unwrap();
+            assert_eq!(peer.ip().to_string(), "127.0.0.9");
+        }
+    }
+
+    #[tokio::test]
+    async fn mixed_families_are_rejected() {
+        let connecting = connect_from("::1".parse().unwrap(), "127.0.0.1:1".parse().unwrap());
+        let error = connecting.await.unwrap_err().to_string();
+        assert!(error.contains("the address families differ"), "{error}");
+    }
+}
