@@ -1,6 +1,15 @@
 # The sidecar image. After `make release`:
 #   docker build --file proxy/packaging/Dockerfile --tag maille-proxy target/release-bin
+#
+# clientAddress.preservePorts needs CAP_NET_RAW, and a user other than root keeps a container's
+# capability only if the file has it too. It is permitted but not effective, because the kernel
+# would otherwise refuse to start the proxy in a container without it.
+FROM debian:12-slim AS capability
+RUN apt-get update && apt-get install --yes --no-install-recommends libcap2-bin
+COPY maille-proxy /
+RUN setcap cap_net_raw=p /maille-proxy
+
 FROM scratch
-COPY maille-proxy /usr/bin/
+COPY --from=capability /maille-proxy /usr/bin/
 USER 2740
 ENTRYPOINT ["/usr/bin/maille-proxy"]

@@ -2,6 +2,7 @@
 //! `machine` has a systemd run them.
 #![allow(clippy::unwrap_used)]
 
+mod images;
 mod machine;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,76 @@
+//! The container images: the proxy's file capability, and the programs that `maille-init` calls.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use maille_tests::binaries::{Binaries, repository};
+use maille_tests::tier::skip;
+
+use super::{PROXY_UID, run};
+
+/// Unpacks an image's only layer, which is its largest blob. Returns the root directory.
+fn unpack(directory: &Path, image: &str) -> PathBuf {
+    let root = directory.join(image);
+    let script = "mkdir $0.oci $0 && tar -xf $0.tar -C $0.oci && cd $0.oci/blobs/sha256 &&
+        tar --xattrs --xattrs-include='*' -xf $(ls -S | head -n 1) -C $0";
+    run(Command::new("sh").args(["-c", script]).arg(&root));
+    root
+}
+
+/// Starts the proxy as a container runtime does, with `no_new_privs` and this bounding set. Returns
+/// its permitted and effective capabilities.
+fn capabilities(root: &Path, bounding_set: &str) -> [u64; 2] {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut proxy = Command::new("setpriv")
+        .args(["--no-new-privs", "--clear-groups", "--reuid", PROXY_UID])
+        .arg(format!("--bounding-set={bounding_set}"))
+        .arg("./maille-proxy")
+        .args(["await", "--timeout=60s", "--address"])
+        .arg(listener.local_addr().unwrap().to_string())
+        .current_dir(root.join("usr/bin"))
+        .spawn()
+        .unwrap();
+    // The connection shows that the proxy has started.
+    let limit = Some(std::time::Duration::from_secs(60));
+    socket2::SockRef::from(&listener)
+        .set_read_timeout(limit)
+        .unwrap();
+    let started = listener.accept();
+    let status = fs::read_to_string(format!("/proc/{}/status", proxy.id())).unwrap();
+    proxy.kill().unwrap();
+    proxy.wait().unwrap();
+    started.expect("the proxy starts");
+    ["CapPrm:\t", "CapEff:\t"].map(|key| {
+        let mask = status.lines().find_map(|line| line.strip_prefix(key));
+        u64::from_str_radix(mask.unwrap(), 16).unwrap()
+    })
+}
+
+#[test]
+fn the_images_have_the_capability_and_the_programs_that_they_need() {
+    const NET_RAW: u64 = 1 << 13;
+    if !rustix::process::geteuid().is_root() {
+        return skip("file capabilities and namespaces need root");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    run(Command::new(repository("cli/packaging/images"))
+        .arg(Binaries::get().directory())
+        .arg(directory.path()));
+
+    let proxy = unpack(directory.path(), "maille-proxy");
+    assert_eq!(capabilities(&proxy, "-all"), [0, 0]);
+    assert_eq!(capabilities(&proxy, "-all,+net_raw"), [NET_RAW, 0]);
+
+    let init = unpack(directory.path(), "maille-init");
+    let script = "ip link set lo up && mkdir $0/proc $0/dev &&
+        mount --rbind /proc $0/proc && mount --rbind /dev $0/dev &&
+        for options in --iptables=nft --iptables=legacy --backend=nftables; do
+            chroot $0 maille-init --preserve-source $options &&
+            chroot $0 maille-init --preserve-source $options --check || exit 1
+        done";
+    run(Command::new("unshare")
+        .args(["--net", "--mount", "sh", "-c", script])
+        .arg(init));
+}
