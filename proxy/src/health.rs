@@ -8,8 +8,9 @@ mod exec;
 mod grpc;
 mod kubelet;
 mod probe;
+mod targets;
 
-pub use container::Probes;
+pub use container::{ProbeFailure, Probes};
 pub use envoy::behind_envoy;
 
 use crate::config::{Port, Probe};

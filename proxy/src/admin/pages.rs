@@ -4,7 +4,7 @@ use super::certificates::certificates;
 use super::dump::dump;
 use super::envoy::Envoy;
 use crate::drain::DrainRequest;
-use crate::health::Probes;
+use crate::health::{ProbeFailure, Probes};
 use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::snapshot::Directory;
@@ -118,7 +118,7 @@ impl Admin {
         if let Some(asked) = self.probes.ask(path) {
             return match asked.await {
                 Ok(()) => text(200, "healthy\n"),
-                Err(reason) => text(503, format!("{reason}\n")),
+                Err(ProbeFailure { status, reason }) => text(status, format!("{reason}\n")),
             };
         }
         // A page in a browser must not change anything here; no tool sends this header.

@@ -14,7 +14,7 @@ use crate::resolvers::Resolvers;
 use crate::supervise::{Endings, Readiness, Tasks, tasks};
 use crate::telemetry::LogLevel;
 use anyhow::Context;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tracing::info;
 use xds_api::maille::v1::Mesh;
@@ -106,7 +106,6 @@ impl Common {
         let standing = Box::new(workloads.clone());
         self.metrics
             .register(|registry| registry.register_collector(standing));
-        let own = self.config.workload.addresses.first().copied();
         let admin = Arc::new(Admin {
             readiness: self.readiness.clone(),
             registration: self.registration.clone(),
@@ -116,11 +115,7 @@ impl Common {
             workloads,
             configuration,
             drain: self.drain_request.clone(),
-            // Only a pod's containers are probed, and that has an address.
-            probes: Probes::new(
-                own.unwrap_or(Ipv4Addr::LOCALHOST.into()),
-                &self.config.probes,
-            ),
+            probes: Probes::new(&self.config.workload, envoy.is_some(), &self.config.probes),
         });
         let listen = &self.config.listen;
         let loopback = [Bind {

@@ -1,159 +1,146 @@
-//! The probes of a pod's containers: the kubelet asks the proxy, and the proxy the application.
+//! The probes of a pod's containers: the kubelet calls the proxy, which probes the application.
 
 use super::probe::{self, Failure};
+use super::targets::ProbeTargets;
 use super::{grpc, kubelet};
-use crate::config::{ContainerProbe, Question};
+use crate::config::{ContainerProbe, Question, Workload};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tracing::{info, warn};
 
-/// What comes before the names of container and probe in a path.
+/// The prefix of a probe's path, before the container's name and the probe's kind.
 const PATH: &str = "/probe/";
-/// So much before the kubelet stops waiting it is told what is wrong.
+/// How long before the kubelet's timeout the proxy gives up, so that it can still respond.
 const HEAD_START: Duration = Duration::from_millis(20);
+/// The status for a failure that has no HTTP error status, such as a refused connection.
+const UNAVAILABLE: u16 = 503;
 
-/// An error is why the application is not well.
-type Answer = Result<(), Arc<str>>;
+/// A failed probe, as reported to the kubelet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProbeFailure {
+    /// The application's error status if it sent one, otherwise 503. The kubelet's event shows the
+    /// status, but never the body.
+    pub status: u16,
+    /// The cause, for the log and the response body.
+    pub reason: Arc<str>,
+}
 
-/// The probes that are configured, by `<container>/<kind>`.
+impl From<Failure> for ProbeFailure {
+    fn from(failure: Failure) -> Self {
+        let status = match failure {
+            Failure::Status(status @ 400..) => status,
+            _ => UNAVAILABLE,
+        };
+        let reason = failure.to_string().into();
+        Self { status, reason }
+    }
+}
+
+type ProbeResult = Result<(), ProbeFailure>;
+
+/// The configured probes, by `<container>/<kind>`.
 #[derive(Debug, Default)]
 pub struct Probes {
-    all: BTreeMap<String, Probe>,
+    all: BTreeMap<String, Arc<Probe>>,
 }
 
 #[derive(Debug)]
 struct Probe {
-    question: Arc<Question>,
-    pod: IpAddr,
-    limit: Duration,
-    /// The question that is under way: whoever asks meanwhile gets the same answer, so that no flood of requests reaches the
+    config: ContainerProbe,
+    targets: Arc<ProbeTargets>,
+    /// The probe in flight. Concurrent callers share its result, so that they cannot flood the
     /// application.
-    asking: Mutex<Option<WeakShared<BoxFuture<'static, Answer>>>>,
+    in_flight: Mutex<Option<WeakShared<BoxFuture<'static, ProbeResult>>>>,
+    last_result: Mutex<ProbeResult>,
 }
 
 impl Probes {
-    /// Of the containers of the pod that has this address.
-    pub fn new(pod: IpAddr, configured: &[ContainerProbe]) -> Self {
-        let probe = |one: &ContainerProbe| {
+    /// Creates the probes of the containers of `workload`.
+    pub fn new(workload: &Workload, has_envoy: bool, configured: &[ContainerProbe]) -> Self {
+        Self::with_targets(ProbeTargets::of(workload, has_envoy), configured)
+    }
+
+    fn with_targets(targets: ProbeTargets, configured: &[ContainerProbe]) -> Self {
+        let targets = Arc::new(targets);
+        let probe = |config: &ContainerProbe| {
             let probe = Probe {
-                question: Arc::new(one.question.clone()),
-                pod,
-                limit: one.timeout.saturating_sub(HEAD_START),
-                asking: Mutex::default(),
+                config: config.clone(),
+                targets: targets.clone(),
+                in_flight: Mutex::default(),
+                last_result: Mutex::new(Ok(())),
             };
-            (format!("{}/{}", one.container, one.kind), probe)
+            let name = format!("{}/{}", config.container, config.kind);
+            (name, Arc::new(probe))
         };
         Self {
             all: configured.iter().map(probe).collect(),
         }
     }
 
-    /// Asks the application what `path` stands for. None: there is no such probe.
-    pub fn ask(&self, path: &str) -> Option<impl Future<Output = Answer> + Send + use<>> {
+    /// Runs the probe that `path` names. Returns `None` if there is no such probe.
+    pub fn ask(&self, path: &str) -> Option<impl Future<Output = ProbeResult> + Send + use<>> {
         let probe = self.all.get(path.strip_prefix(PATH)?)?;
-        Some(probe.ask())
+        Some(probe.join_or_start())
     }
 }
 
 impl Probe {
-    fn ask(&self) -> Shared<BoxFuture<'static, Answer>> {
-        let mut asking = self.asking.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(asked) = asking.as_ref().and_then(WeakShared::upgrade) {
-            return asked;
+    fn join_or_start(self: &Arc<Self>) -> Shared<BoxFuture<'static, ProbeResult>> {
+        let in_flight = self.in_flight.lock();
+        let mut in_flight = in_flight.unwrap_or_else(PoisonError::into_inner);
+        if let Some(running) = in_flight.as_ref().and_then(WeakShared::upgrade) {
+            return running;
         }
-        let (question, pod, limit) = (self.question.clone(), self.pod, self.limit);
-        let asked = async move {
-            let answer = tokio::time::timeout(limit, ask(&question, pod)).await;
-            answer
-                .unwrap_or(Err(Failure::Timeout(limit)))
-                .map_err(|failure| failure.to_string().into())
-        };
-        let asked = asked.boxed().shared();
-        *asking = asked.downgrade();
-        asked
+        let running = self.clone().run().boxed().shared();
+        *in_flight = running.downgrade();
+        running
+    }
+
+    async fn run(self: Arc<Self>) -> ProbeResult {
+        let limit = self.config.timeout.saturating_sub(HEAD_START);
+        let checked = check(&self.config.question, &self.targets);
+        let result = tokio::time::timeout(limit, checked).await;
+        let result = result.unwrap_or(Err(Failure::Timeout(limit)));
+        let result = result.map_err(ProbeFailure::from);
+        self.log_change(&result);
+        result
+    }
+
+    /// Logs a result that differs from the previous one. A probe may fail every second for days.
+    fn log_change(&self, result: &ProbeResult) {
+        let last = self.last_result.lock();
+        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        if *last == *result {
+            return;
+        }
+        last.clone_from(result);
+        let (container, kind) = (&self.config.container, self.config.kind);
+        match result {
+            Ok(()) => info!(%container, %kind, "probe succeeded"),
+            Err(failure) => warn!(%container, %kind, reason = %failure.reason, "probe failed"),
+        }
     }
 }
 
-async fn ask(question: &Question, pod: IpAddr) -> Result<(), Failure> {
+async fn check(question: &Question, targets: &ProbeTargets) -> Result<(), Failure> {
     match question {
-        Question::Http(question) => kubelet::http(question, pod).await,
-        Question::Tcp { port } => probe::tcp(&places(pod, *port)[..]).await,
+        Question::Http(question) => kubelet::http(question, targets).await,
+        Question::Tcp { port } => probe::tcp(&targets.resolve(*port)[..]).await,
         Question::Grpc { port, service } => {
-            let [first, others @ ..] = places(pod, *port);
-            let mut answer = grpc::check(first, service).await;
-            for other in others {
-                if !matches!(answer, Err(Failure::Connect(_))) {
+            let mut result = Ok(());
+            for address in targets.resolve(*port) {
+                result = grpc::check(address, service).await;
+                if !matches!(result, Err(Failure::Connect(_))) {
                     break;
                 }
-                answer = grpc::check(other, service).await;
             }
-            answer
+            result
         }
     }
-}
-
-/// Where an application of the pod may listen: where the kubelet would have asked it, and where only the proxy reaches it.
-pub(super) fn places(pod: IpAddr, port: u16) -> [SocketAddr; 3] {
-    let all = [pod, Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    all.map(|ip| SocketAddr::new(ip, port))
 }
 
 #[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-    use crate::config::ProbeKind;
-    use tokio::net::TcpListener;
-
-    fn probes(question: Question, timeout: Duration) -> Probes {
-        let probe = ContainerProbe {
-            container: "app".parse().unwrap(),
-            kind: ProbeKind::Readiness,
-            timeout,
-            question,
-        };
-        Probes::new(Ipv4Addr::LOCALHOST.into(), &[probe])
-    }
-
-    #[tokio::test]
-    async fn only_what_is_configured_is_asked() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let probes = probes(Question::Tcp { port }, Duration::from_secs(5));
-        for path in [
-            "/probe/app/liveness",
-            "/probe/app",
-            "/probe/",
-            "/app/readiness",
-        ] {
-            assert!(probes.ask(path).is_none(), "{path}");
-        }
-        let answer = probes.ask("/probe/app/readiness").unwrap().await;
-        assert_eq!(answer, Ok(()));
-        drop(listener);
-        let answer = probes.ask("/probe/app/readiness").unwrap().await;
-        assert!(answer.unwrap_err().contains("refused"));
-    }
-
-    #[tokio::test]
-    async fn one_question_at_a_time_reaches_the_application_and_ends_in_time() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let question = Question::Grpc {
-            port,
-            service: String::new(),
-        };
-        let probes = probes(question, Duration::from_millis(220));
-        let ask = || probes.ask("/probe/app/readiness").unwrap();
-        let all = futures_util::future::join_all([ask(), ask(), ask()]).await;
-        for answer in all {
-            assert_eq!(answer.unwrap_err().as_ref(), "timed out after 200ms");
-        }
-        drop(listener.accept().await.unwrap());
-        let more = tokio::time::timeout(Duration::from_millis(20), listener.accept());
-        assert!(more.await.is_err(), "there was a second question");
-    }
-}
+mod tests;

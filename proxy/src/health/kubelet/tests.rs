@@ -4,9 +4,14 @@
 use super::*;
 use crate::fakes::Authority;
 use std::net::SocketAddr;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
+
+fn targets(address: SocketAddr) -> ProbeTargets {
+    ProbeTargets::new(vec![address.ip()], Vec::new())
+}
 
 fn question(address: SocketAddr) -> HttpQuestion {
     HttpQuestion {
@@ -50,7 +55,7 @@ async fn talk(mut stream: impl AsyncRead + AsyncWrite + Unpin, answer: &str) -> 
 async fn check(answers: &[&str], expected: &str) -> Vec<String> {
     let answers = answers.iter().map(ToString::to_string).collect();
     let (address, serving) = application(None, answers).await;
-    let outcome = match http(&question(address), address.ip()).await {
+    let outcome = match http(&question(address), &targets(address)).await {
         Ok(()) => "healthy".to_owned(),
         Err(failure) => failure.to_string(),
     };
@@ -126,7 +131,7 @@ fn a_location_is_read_as_a_browser_does() {
 async fn it_asks_as_the_kubelet_does() {
     let answers = vec!["HTTP/1.1 200 OK\r\n\r\n".to_owned(); 2];
     let (address, serving) = application(None, answers).await;
-    http(&question(address), address.ip()).await.unwrap();
+    http(&question(address), &targets(address)).await.unwrap();
     let named = HttpQuestion {
         headers: vec![
             ("host".parse().unwrap(), "shop.test".parse().unwrap()),
@@ -134,7 +139,7 @@ async fn it_asks_as_the_kubelet_does() {
         ],
         ..question(address)
     };
-    http(&named, address.ip()).await.unwrap();
+    http(&named, &targets(address)).await.unwrap();
     let asked = serving.await.unwrap();
     let expected = format!(
         "GET /up?x=1 HTTP/1.1\r\nhost: {address}\r\naccept: */*\r\nuser-agent: kube-probe/1 (maille-proxy)\r\nconnection: close\r\n\r\n"
@@ -162,7 +167,7 @@ async fn over_tls_whoever_answers_is_the_application() {
             scheme: Scheme::Https,
             ..question(address)
         };
-        http(&question, address.ip()).await.unwrap();
+        http(&question, &targets(address)).await.unwrap();
         assert!(serving.await.unwrap()[0].starts_with("GET /up?x=1 "));
     }
 }
