@@ -16,6 +16,7 @@ mod original;
 mod pause;
 mod probes;
 mod proxy_config;
+mod resources;
 mod review;
 mod room;
 mod server;

@@ -26,7 +26,11 @@ rules:
   - apiGroups: [maille.dev]
     resources: [workloads, authorizationpolicies, trafficpolicies, meshsettings]
     verbs: [get, list, watch]
-  # Report their status.
+  # Size injected containers to fit their namespace.
+  - apiGroups: [""]
+    resources: [limitranges, resourcequotas]
+    verbs: [list, watch]
+  # Report the status of the mesh's resources.
   - apiGroups: [gateway.networking.k8s.io]
     resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status]
     verbs: [patch]

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::envoy::ADMIN_PORT;
-use super::marks::{DATA, IDENTITY, OURS, PORTS, SIDECAR};
+use super::marks::{DATA, IDENTITY, OURS, PORTS, SETTING, SIDECAR};
 use super::settings::{Problem, Settings, Sidecar};
 use super::skip::containers;
 
@@ -26,6 +26,11 @@ pub(super) fn conflicts(spec: &Value, settings: &Settings) -> Vec<Problem> {
             (Some(_), true) => None,
         };
         problems.extend(missing.map(|text| problem(SIDECAR.to_owned(), text.to_owned())));
+        for name in settings.native_only.names() {
+            let text = "Envoy does not support this setting; use `maille.dev/sidecar: native`, or \
+                remove the setting (an empty value on the pod removes an inherited one)";
+            problems.push(problem(format!("{SETTING}{name}"), text.to_owned()));
+        }
     }
     let whole = spec["securityContext"]["runAsUser"].as_u64();
     for container in containers(spec) {

@@ -16,10 +16,6 @@ const ROOTS: &str = crate::k8s::ROOTS;
 const DATA_LIMIT: &str = "64Mi";
 /// Where Kubernetes puts the token for its own API into every container that has nothing there: the application's rights are none of the sidecar's.
 const API_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// What a container is sure of by resource, where nobody says anything.
-pub(super) type Needs = [(&'static str, &'static str); 2];
-/// Twice the memory that the sidecar has at rest. `maille-init` has gone before the application starts: a pod takes up more for it only where that requests less.
-const NEEDS: Needs = [("cpu", "20m"), ("memory", "24Mi")];
 /// Nobody's user id.
 const BYSTANDER: u32 = 65_534;
 /// By its whole path: an image from nothing need not say where programs are looked for.
@@ -47,6 +43,9 @@ pub(super) fn redirection(settings: &Settings) -> Vec<String> {
         .iter()
         .filter(|(_, value)| !value.is_empty());
     arguments.extend(more.map(|(flag, value)| format!("--{flag}={value}")));
+    if settings.native_only.preserves_source() {
+        arguments.push("--preserve-source".to_owned());
+    }
     arguments
 }
 
@@ -62,7 +61,7 @@ pub(super) fn init(settings: &Settings, awaits: bool) -> Value {
         "runAsUser": 0,
         "seccompProfile": {"type": "RuntimeDefault"},
     });
-    let mut container = container(INIT, &settings.init_image, settings, NEEDS, rights);
+    let mut container = container(INIT, &settings.init_image, settings, rights);
     let mut arguments = redirection(settings);
     if awaits {
         arguments.push("--await-proxy".to_owned());
@@ -80,7 +79,7 @@ pub(super) fn verify(settings: &Settings) -> Value {
     // The sidecar's own traffic never is.
     let is_taken = settings.uid == BYSTANDER;
     rights["runAsUser"] = json!(BYSTANDER - u32::from(is_taken));
-    let mut container = container(INIT, &settings.init_image, settings, NEEDS, rights);
+    let mut container = container(INIT, &settings.init_image, settings, rights);
     let mut arguments = redirection(settings);
     arguments.insert(0, "--verify".to_owned());
     container.insert("args".to_owned(), json!(arguments));
@@ -90,8 +89,12 @@ pub(super) fn verify(settings: &Settings) -> Value {
 
 /// The sidecar, or the agent beside an Envoy. `holds`: the next container starts only when it is ready.
 pub(super) fn proxy(settings: &Settings, configuration: &str, holds: bool) -> Value {
-    let rights = confined(settings);
-    let mut container = container(PROXY, &settings.proxy_image, settings, NEEDS, rights);
+    let mut rights = confined(settings);
+    if settings.native_only.preserves_source() {
+        // Binding to the client's address needs IP_TRANSPARENT.
+        rights["capabilities"]["add"] = json!(["NET_RAW"]);
+    }
+    let mut container = container(PROXY, &settings.proxy_image, settings, rights);
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
     let command = match settings.sidecar {
         Sidecar::Native => "run",
@@ -148,7 +151,6 @@ pub(super) fn container(
     name: &str,
     image: &str,
     settings: &Settings,
-    needs: Needs,
     rights: Value,
 ) -> Map<String, Value> {
     let mut container = Map::new();
@@ -159,25 +161,7 @@ pub(super) fn container(
     set("securityContext", rights);
     // So that `kubectl describe` says why it ended.
     set("terminationMessagePolicy", json!("FallbackToLogsOnError"));
-    let resources = resources(settings, needs);
-    if !resources.is_empty() {
-        set("resources", Value::Object(resources));
-    }
     container
-}
-
-/// An autoscaler that goes by utilization does not scale a pod with a container that requests nothing. Of what has a limit Kubernetes requests as much.
-fn resources(settings: &Settings, needs: Needs) -> Map<String, Value> {
-    let mut requests = settings.requests.clone();
-    for (resource, amount) in needs.into_iter().filter(|_| settings.has_needs) {
-        if !settings.limits.contains_key(resource) {
-            requests.entry(resource).or_insert(amount.to_owned());
-        }
-    }
-    let kinds = [("limits", &settings.limits), ("requests", &requests)];
-    let said = kinds.into_iter().filter(|(_, amounts)| !amounts.is_empty());
-    said.map(|(kind, amounts)| (kind.to_owned(), json!(amounts)))
-        .collect()
 }
 
 fn lifecycle(settings: &Settings, holds: bool) -> Map<String, Value> {

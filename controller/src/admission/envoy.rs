@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::containers::{self, Needs, container};
+use super::containers::{self, container};
 use super::marks::{DATA, ENVOY, METRICS_PORT};
 use super::probes::Probe;
 use super::proxy_config::DATA_PATH;
@@ -12,9 +12,6 @@ use super::settings::Settings;
 pub(super) const ADMIN_PORT: u16 = 4792;
 /// The cluster that is the agent, and the authority of its calls.
 const AGENT: &str = "agent";
-/// At rest it has 67 MB. A limit below this is one for Maille's own sidecar, which needs a fifth: an Envoy would be ended by it again and again.
-const MEMORY: &str = "96Mi";
-const NEEDS: Needs = [("cpu", "50m"), ("memory", MEMORY)];
 /// Connections live on so long after what they rest on has been revoked. Envoy's own ten minutes are too long.
 const DRAIN_SECONDS: &str = "10";
 /// Lines of the access log wait so long to be written. Envoy's own ten seconds are longer than whoever looks at a log waits.
@@ -45,8 +42,7 @@ pub(super) fn readiness() -> Probe {
 /// The container. `image`: of an Envoy whose entrypoint takes Envoy's arguments.
 pub(super) fn envoy(settings: &Settings, image: &str, account: &str) -> Value {
     let rights = containers::confined(settings);
-    let enough = settings.with_memory(MEMORY);
-    let mut container: Map<String, Value> = container(ENVOY, image, &enough, NEEDS, rights);
+    let mut container: Map<String, Value> = container(ENVOY, image, settings, rights);
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
     let workers = settings
         .proxy

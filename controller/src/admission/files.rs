@@ -65,6 +65,7 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
             namespace: namespaces.get(namespace).unwrap_or(&Value::Null),
             is_file: true,
             vip_range: None,
+            resource_policy: None,
         };
         match injector.inject(pod, around) {
             Outcome::Injected { pod, warnings, .. } => {

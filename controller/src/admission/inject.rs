@@ -1,17 +1,21 @@
 //! A pod with a sidecar of one without, or the reason why it stays as it is. Pure.
 
 use json_patch::Patch;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::conflicts::conflicts;
 use super::edit::Edit;
-use super::marks::{ACCESS_LOG, INIT, INJECT, INJECTED, LINKERD_INJECT, ORIGINAL, REDIRECTION};
+use super::marks::{
+    ACCESS_LOG, INIT, INJECT, INJECTED, LINKERD_INJECT, ORIGINAL, REDIRECTION, SETTING,
+};
 use super::original::Original;
 use super::proxy_config::{self, Mesh};
-use super::settings::{Problem, Settings, Sidecar, not_understood};
+use super::resources::{InjectedResources, Sizing};
+use super::settings::{PRESERVE_SOURCE, Problem, Settings, Sidecar, not_understood};
 use super::skip::{Skip, is_copied, is_injected, obstacle};
 use super::{containers as parts, envoy, pause, probes, uninject};
 use crate::config::Injection;
+use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
 
 /// The container that kubectl takes where none is named.
@@ -39,6 +43,8 @@ pub struct Surroundings<'a> {
     pub is_file: bool,
     /// Where the mesh's virtual addresses come from, by its settings; none where it has no settings, or nobody knows them.
     pub vip_range: Option<&'a VipRange>,
+    /// The namespace's LimitRanges and ResourceQuotas, if they are known.
+    pub resource_policy: Option<&'a ResourcePolicy>,
 }
 
 /// What became of a pod.
@@ -78,7 +84,8 @@ impl Injector {
         })
     }
 
-    /// Takes a pod, or the template of one. Of one that was injected before only what came in later is new.
+    /// Injects a pod or a pod template. In one that is already injected, it rewrites the probes
+    /// that were added since.
     pub fn inject(&self, pod: &Value, around: Surroundings<'_>) -> Outcome {
         match self.is_wanted(pod, around) {
             Ok(None) => {}
@@ -105,8 +112,11 @@ impl Injector {
             return Outcome::Refused(problems);
         }
         settings.reserve(around.vip_range);
-        let warnings = self.warnings(&settings, edit.value(), around.namespace);
-        self.furnish(&mut edit, &mut settings);
+        let mut warnings = self.warnings(&settings, edit.value(), around.namespace);
+        let sizing = Sizing::new(&edit.value()["spec"], &settings, around.resource_policy);
+        warnings.extend(sizing.warnings());
+        let resources = sizing.resources();
+        self.furnish(&mut edit, &mut settings, &resources);
         let (pod, patch) = edit.finish();
         Outcome::Injected {
             pod,
@@ -121,6 +131,7 @@ impl Injector {
             namespace,
             is_file: false,
             vip_range: None,
+            resource_policy: None,
         };
         let mark = self.is_wanted(&Value::Null, around);
         let mut problems: Vec<Problem> = mark.err().into_iter().collect();
@@ -181,9 +192,6 @@ impl Injector {
         if settings.native_sidecar || pause::grace(pod) <= 0 {
             settings.wait_before_exit = 0;
         }
-        // What a pod has as a whole its containers share; all that they request has to fit into it.
-        let whole = pod["spec"]["resources"].as_object();
-        settings.has_needs = whole.is_none_or(Map::is_empty);
         problems.extend(misshapen(pod));
         problems.extend(conflicts(&pod["spec"], &settings));
         (settings, problems)
@@ -200,6 +208,15 @@ impl Injector {
             warnings.push(format!(
                 "the namespace enforces the pod security level `{level}`, which denies NET_ADMIN to {INIT}; \
                  use the CNI plugin (docs/guides/cni.md), or label the namespace {SECURITY_LEVEL}=privileged"
+            ));
+        }
+        if let Some(level @ ("baseline" | "restricted")) = level
+            && settings.native_only.preserves_source()
+        {
+            warnings.push(format!(
+                "the namespace enforces the pod security level `{level}`, which denies NET_RAW to \
+                 the sidecar; remove {SETTING}{PRESERVE_SOURCE}, or label the namespace \
+                 {SECURITY_LEVEL}=privileged"
             ));
         }
         let has_inits = count(&pod["spec"], "initContainers") > 0;
@@ -221,7 +238,7 @@ impl Injector {
         warnings
     }
 
-    fn furnish(&self, pod: &mut Edit, settings: &mut Settings) {
+    fn furnish(&self, pod: &mut Edit, settings: &mut Settings, resources: &InjectedResources) {
         let mut original = Original::default();
         original.hold(pod, &["metadata"], json!({}));
         original.hold(pod, &["metadata", "annotations"], json!({}));
@@ -241,7 +258,7 @@ impl Injector {
             .filter(|name| !name.is_empty());
         let account = account.unwrap_or("default").to_owned();
         let configuration = proxy_config::text(&self.mesh, settings, &account, spec, &probes);
-        let init = init(settings);
+        let init = with_resources(init(settings), &resources.init);
         let volumes = count(spec, "volumes");
 
         pod.insert(&["spec", "volumes"], volumes, parts::identity_volume());
@@ -249,10 +266,12 @@ impl Injector {
         // What redirects waits for a native one.
         let holds = settings.awaited && (settings.by_node || !settings.native_sidecar);
         let proxy = parts::proxy(settings, &configuration, holds);
+        let proxy = with_resources(proxy, &resources.proxy);
         if settings.native_sidecar {
             let image = settings.envoy_image.as_ref();
             let image = image.filter(|_| settings.sidecar == Sidecar::Envoy);
             let envoy = image.map(|image| envoy::envoy(settings, image, &account));
+            let envoy = envoy.map(|envoy| with_resources(envoy, &resources.envoy));
             put_native(settings, pod, init, proxy, envoy);
         } else {
             put_plain(settings, pod, &mut original, init, proxy);
@@ -272,6 +291,13 @@ impl Injector {
             pod.set(&["metadata", "annotations", ORIGINAL], json!(text));
         }
     }
+}
+
+fn with_resources(mut container: Value, resources: &Value) -> Value {
+    if !resources.is_null() {
+        container["resources"] = resources.clone();
+    }
+    container
 }
 
 /// What comes to its end before the application starts. A native sidecar could look for itself whether its node redirects, but keeps nothing from starting:

@@ -64,6 +64,9 @@ pub(super) fn text(
     for (name, value) in &settings.proxy {
         line(name, written(value));
     }
+    for (name, section) in settings.native_only.sections() {
+        line(name, written(&Value::Object(section)));
+    }
     if !settings.native_sidecar {
         line("drainDelay", written(&json!(CLASSIC_DELAY)));
     }

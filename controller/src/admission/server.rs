@@ -34,7 +34,7 @@ use super::room::{BODY_TIMEOUT, Failure, Room};
 use super::settings::Problem;
 use super::skip::Skip;
 use crate::guests::Guests;
-use crate::k8s::{self, Namespaces, Validation};
+use crate::k8s::{self, Namespaces, ResourcePolicies, ResourcePolicy, Validation};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::supervise::Stage;
@@ -96,6 +96,7 @@ impl AdmissionMetrics {
 pub struct Admission {
     injector: Injector,
     namespaces: Namespaces,
+    resource_policies: ResourcePolicies,
     events: Events,
     state: watch::Receiver<Arc<State>>,
     metrics: AdmissionMetrics,
@@ -109,12 +110,14 @@ impl Admission {
         client: Client,
         injector: Injector,
         namespaces: Namespaces,
+        resource_policies: ResourcePolicies,
         state: watch::Receiver<Arc<State>>,
         metrics: AdmissionMetrics,
     ) -> Self {
         Self {
             injector,
             namespaces,
+            resource_policies,
             events: Events::start(stage, client, metrics.dropped.clone()),
             state,
             metrics,
@@ -208,7 +211,16 @@ impl Admission {
         let state = self.state.borrow().clone();
         let settings = state.mesh().settings();
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
-        let outcome = decide(&self.injector, &asked.object, vip_range, known, now).await;
+        let policy = self.resource_policies.of(&asked.namespace);
+        let outcome = decide(
+            &self.injector,
+            &asked.object,
+            vip_range,
+            &policy,
+            known,
+            now,
+        )
+        .await;
         let outcome = outcome.map_err(|error| {
             let text = format!("cannot look up namespace {}: {error}", asked.namespace);
             (StatusCode::SERVICE_UNAVAILABLE, text)
@@ -311,6 +323,7 @@ pub(super) async fn decide(
     injector: &Injector,
     pod: &Value,
     vip_range: Option<&VipRange>,
+    resource_policy: &ResourcePolicy,
     known: Result<Value, String>,
     now: impl Future<Output = Result<Value, String>>,
 ) -> Result<Outcome, String> {
@@ -319,6 +332,7 @@ pub(super) async fn decide(
             namespace,
             is_file: false,
             vip_range,
+            resource_policy: Some(resource_policy),
         };
         injector.inject(pod, around)
     };

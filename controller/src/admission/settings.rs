@@ -1,5 +1,6 @@
 //! What can be said of a pod's sidecar by annotations: on the pod, on its namespace, or in the controllers' configuration for all.
 
+mod native;
 mod table;
 mod values;
 
@@ -12,6 +13,9 @@ use super::marks::{SETTING, SIDECAR};
 use crate::config::{Injection, PullPolicy};
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::model::vip;
+use native::NativeSettings;
+pub(super) use native::PRESERVE_SOURCE;
+pub(super) use values::amount;
 
 /// The user that the sidecar runs as: `maille-init` knows its traffic by it.
 const UID: u32 = 2740;
@@ -55,12 +59,12 @@ pub(super) struct Settings {
     /// `cpu` and its like, and how much.
     pub(super) requests: BTreeMap<&'static str, String>,
     pub(super) limits: BTreeMap<&'static str, String>,
-    /// Whether containers request what they need where neither says anything.
-    pub(super) has_needs: bool,
     /// Arguments of `maille-init` by their flags.
     pub(super) redirection: BTreeMap<&'static str, String>,
     /// Fields of the proxy's configuration.
     pub(super) proxy: BTreeMap<&'static str, Value>,
+    /// Fields of the proxy's configuration that have no equivalent for Envoy.
+    pub(super) native_only: NativeSettings,
     /// A classic sidecar stays so long after it was told to end.
     pub(super) wait_before_exit: u32,
     /// Seconds between the end of a pod and that of its application.
@@ -102,9 +106,9 @@ impl Settings {
             gid: None,
             requests: BTreeMap::new(),
             limits: BTreeMap::new(),
-            has_needs: true,
             redirection: BTreeMap::new(),
             proxy: BTreeMap::new(),
+            native_only: NativeSettings::default(),
             wait_before_exit: 0,
             stop_delay: STOP_DELAY,
             access_log: None,
@@ -183,17 +187,6 @@ impl Settings {
         } else if range.is_some() {
             self.proxy.insert("virtualRanges", json!(ranges));
         }
-    }
-
-    /// The same for a container that does not live with less memory than this.
-    pub(super) fn with_memory(&self, least: &str) -> Self {
-        let mut settings = self.clone();
-        if let Some(limit) = settings.limits.get_mut("memory")
-            && values::amount(limit) < values::amount(least)
-        {
-            least.clone_into(limit);
-        }
-        settings
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {

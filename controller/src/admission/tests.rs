@@ -1,6 +1,8 @@
 //! Pods as data: what they become, why they stay as they are, and that nothing is lost on the way.
 #![allow(clippy::unwrap_used)]
 
+mod native_settings;
+mod resources;
 mod shapes;
 
 use std::collections::BTreeMap;
@@ -41,6 +43,7 @@ fn inject(injector: &Injector, pod: &Value) -> Outcome {
         namespace: &namespace,
         is_file: false,
         vip_range: None,
+        resource_policy: None,
     };
     injector.inject(pod, around)
 }
@@ -71,6 +74,7 @@ fn web() -> Value {
             "containers": [{
                 "name": "app",
                 "image": "web:7",
+                "resources": {"requests": {"cpu": "100m"}},
                 "ports": [{"name": "http", "containerPort": 8080, "protocol": "TCP"}, {"name": "dns", "containerPort": 53, "protocol": "UDP"}],
                 "readinessProbe": {"httpGet": {"path": "/healthz", "port": "http", "scheme": "HTTP"}, "periodSeconds": 2, "timeoutSeconds": 3},
                 "livenessProbe": {"exec": {"command": ["true"]}},
@@ -253,7 +257,7 @@ fn a_sidecar_requests_what_it_needs_unless_something_is_said() {
         Value::Null,
         json!([small, small, large]),
     );
-    // Kubernetes makes a request of the limit: so a pod stays `Guaranteed`.
+    // Kubernetes defaults the missing request to the limit.
     let said = json!({"config.maille.dev/proxy-cpu-limit": "1", "config.maille.dev/proxy-memory-request": "1Gi"});
     let said_so = json!({"limits": {"cpu": "1"}, "requests": {"memory": "1Gi"}});
     check(said, Value::Null, json!([said_so, said_so]));
@@ -315,6 +319,7 @@ fn a_pod_is_told_which_addresses_are_virtual_where_somebody_has_chosen_them() {
         namespace: &namespace,
         is_file: false,
         vip_range: Some(&range),
+        resource_policy: None,
     };
     let outcome = injector(|_| ()).inject(&web(), around);
     let Outcome::Injected { pod, .. } = outcome else {
@@ -391,6 +396,7 @@ fn check(namespace: Value, change: impl FnOnce(&mut Value), expected: &str) {
         namespace: &namespace,
         is_file: false,
         vip_range: None,
+        resource_policy: None,
     };
     let said = match injector(|_| ()).inject(&pod, around) {
         Outcome::Injected { warnings, .. } => format!("injected {}", warnings.join("; ")),
@@ -426,12 +432,13 @@ fn a_pods_own_word_counts_before_its_namespaces() {
 async fn a_namespace_that_was_marked_a_moment_ago_counts() {
     let marked = json!({"labels": {"maille.dev/inject": "enabled"}});
     let (injector, pod) = (injector(|_| ()), web());
+    let policy = crate::k8s::ResourcePolicy::default();
     for stale in [
         json!({}),
         json!({"labels": {"maille.dev/inject": "disabled"}}),
     ] {
         let now = std::future::ready(Ok(marked.clone()));
-        let outcome = server::decide(&injector, &pod, None, Ok(stale), now).await;
+        let outcome = server::decide(&injector, &pod, None, &policy, Ok(stale), now).await;
         assert!(
             matches!(outcome, Ok(Outcome::Injected { .. })),
             "{outcome:?}"
@@ -439,7 +446,7 @@ async fn a_namespace_that_was_marked_a_moment_ago_counts() {
     }
     // Nobody is asked where that changes nothing.
     let away = std::future::ready(Err("away".to_owned()));
-    let outcome = server::decide(&injector, &pod, None, Ok(marked), away).await;
+    let outcome = server::decide(&injector, &pod, None, &policy, Ok(marked), away).await;
     assert!(
         matches!(outcome, Ok(Outcome::Injected { .. })),
         "{outcome:?}"
@@ -550,6 +557,7 @@ fn where_nodes_redirect_a_pod_says_how_and_looks_whether_it_is_done() {
         namespace: &json!({"labels": labels}),
         is_file: false,
         vip_range: None,
+        resource_policy: None,
     };
     let Outcome::Injected {
         pod: done,
@@ -665,6 +673,7 @@ fn linkerds_annotations_count_where_they_are_asked_for() {
         namespace: &Value::Null,
         is_file: false,
         vip_range: None,
+        resource_policy: None,
     };
     assert_eq!(
         injector(|_| ()).inject(&pod, around),

@@ -10,7 +10,7 @@ use super::parts::Ground;
 use crate::admission::{Admission, AdmissionMetrics, Injector};
 use crate::config::Config;
 use crate::identity::ServerTls;
-use crate::k8s::{self, Namespaces};
+use crate::k8s::{self, Namespaces, ResourcePolicies};
 use crate::supervise::Stage;
 
 /// Where a pod finds its name servers.
@@ -63,6 +63,7 @@ impl Ground {
             client.clone(),
             injector,
             namespaces,
+            ResourcePolicies::follow(stage, client),
             self.agreement.state(),
             AdmissionMetrics::new(&self.metrics),
         );

@@ -24,7 +24,7 @@ use crate::telemetry::full_text;
 /// A pod waits for it.
 const LOOK_UP_LIMIT: Duration = Duration::from_secs(2);
 
-/// By namespace, where there is one of a kind in each; else by name.
+/// Objects by the key that the watch derives from each.
 pub(super) type Objects<K> = OrdMap<String, Arc<K>>;
 
 /// Objects of one kind.

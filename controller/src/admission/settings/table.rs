@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::Settings;
+use super::native::{PRESERVE_SOURCE, number, port_list};
 use super::values::{id, image, networks, one_of, ports, quantity, seconds, span, switch};
 use crate::model::kinds::AccessLog;
 use crate::telemetry::check_level;
@@ -72,6 +73,20 @@ macro_rules! redirection {
                 settings.redirection.insert($name, $read(text)?);
                 Ok(())
             },
+        }
+    };
+}
+
+/// A setting that only Maille's own proxy implements, as the field `$field` of its configuration.
+macro_rules! native_only {
+    ($name:expr, $field:expr, $parse:expr, $form:literal, $default:literal, $meaning:literal) => {
+        Setting {
+            name: $name,
+            linkerd: &[],
+            form: $form,
+            default: $default,
+            meaning: concat!($meaning, " Not available with Envoy."),
+            read: |settings, text| settings.native_only.set($name, $field, text, $parse),
         }
     };
 }
@@ -186,28 +201,28 @@ pub(super) const SETTINGS: &[Setting] = &[
         "proxy-cpu-request",
         requests,
         "cpu",
-        "the limit if set, otherwise `20m` (Envoy: `50m`)",
+        "the limit if set, otherwise automatic",
         "The sidecar's CPU request."
     ),
     resource!(
         "proxy-cpu-limit",
         limits,
         "cpu",
-        "none",
+        "automatic",
         "The sidecar's CPU limit."
     ),
     resource!(
         "proxy-memory-request",
         requests,
         "memory",
-        "the limit if set, otherwise `24Mi` (Envoy: `96Mi`)",
+        "the limit if set, otherwise automatic",
         "The sidecar's memory request."
     ),
     resource!(
         "proxy-memory-limit",
         limits,
         "memory",
-        "none",
+        "automatic",
         "The sidecar's memory limit. Envoy's limit is raised to at least `96Mi`, the minimum that it needs."
     ),
     resource!(
@@ -349,6 +364,57 @@ pub(super) const SETTINGS: &[Setting] = &[
             Ok(())
         },
     },
+    native_only!(
+        "http-max-header-bytes",
+        ["http", "maxHeaderBytes"],
+        |text| number(text, 8_192..=16_777_216),
+        "8192 to 16777216",
+        "1114112",
+        "The maximum size of the headers of a request or response, in bytes."
+    ),
+    native_only!(
+        "http-max-headers",
+        ["http", "maxHeaders"],
+        |text| number(text, 100..=20_000),
+        "100 to 20000",
+        "10000",
+        "The maximum number of headers in a request or response."
+    ),
+    native_only!(
+        "http-max-concurrent-streams",
+        ["http", "maxConcurrentStreams"],
+        |text| number(text, 1..=100_000),
+        "1 to 100000",
+        "1000",
+        "The maximum number of concurrent streams on an HTTP/2 connection to the sidecar."
+    ),
+    native_only!(
+        "forwarded-for",
+        ["clientAddress", "forwardedFor"],
+        |text| one_of(text, &["add", "append", "off"]).map(Into::into),
+        "`add`, `append` or `off`",
+        "`add`",
+        "How inbound HTTP requests get the client's address in `X-Forwarded-For`: `add` sets the \
+         header if it is missing, `append` also extends an existing one, and `off` does neither."
+    ),
+    native_only!(
+        PRESERVE_SOURCE,
+        ["clientAddress", "preservePorts"],
+        port_list,
+        "single ports, such as `80,5432`",
+        "none",
+        "Application ports on which connections keep the client's source address. The sidecar \
+         gets the capability `NET_RAW`."
+    ),
+    native_only!(
+        "proxy-protocol-ports",
+        ["clientAddress", "proxyProtocolPorts"],
+        port_list,
+        "single ports",
+        "none",
+        "Application ports on which connections start with a PROXY protocol header that carries \
+         the client's address."
+    ),
 ];
 
 /// What has no counterpart.

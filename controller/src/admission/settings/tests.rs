@@ -82,7 +82,12 @@ namespace's. Both override the Helm value `injector.defaults`, which takes the n
 prefix. A pod with an unknown setting or an invalid value is rejected.
 
 A default named `injection.*` is a field of the
-[controller configuration](controller-configuration.md), which the Helm chart writes.
+[controller configuration](controller-configuration.md), which the Helm chart writes. Automatic
+[requests and limits](../guides/sidecar-injection.md#set-resource-requests-and-limits) depend on the
+pod and its namespace.
+
+A pod with an Envoy sidecar is rejected if it has a setting that is not available with Envoy. If the
+pod inherits such a setting, set it to an empty value on the pod.
 
 | Name | Value | Default | Description | Linkerd equivalent |
 |---|---|---|---|---|

@@ -90,8 +90,8 @@ pub(super) fn quantity(text: &str) -> Result<String, String> {
     }
 }
 
-/// How much a quantity is; none where it is no quantity.
-pub(super) fn amount(text: &str) -> Option<f64> {
+/// Returns the value of a quantity, or `None` if `text` is not one.
+pub(in crate::admission) fn amount(text: &str) -> Option<f64> {
     let number = text.trim_end_matches(|c: char| !c.is_ascii_digit() && c != '.');
     let (number, suffix) = text.split_at(number.len());
     let (number, factor) = match number.split_once(['e', 'E']) {

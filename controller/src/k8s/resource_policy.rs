@@ -1,0 +1,82 @@
+//! The LimitRanges and ResourceQuotas of every namespace, cached for the injector.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
+use kube::runtime::watcher;
+use kube::{Client, ResourceExt};
+
+use super::known::{Known, Objects};
+use crate::supervise::Stage;
+
+/// The rules that a namespace sets for the requests and limits of its pods.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ResourcePolicy {
+    /// The items of all of its LimitRanges.
+    pub limit_ranges: Vec<LimitRangeItem>,
+    /// The resources that any of its ResourceQuotas bounds, such as `limits.cpu`.
+    pub quota_resources: BTreeSet<String>,
+}
+
+/// The resource policies of all namespaces, kept current by watches.
+pub struct ResourcePolicies {
+    limit_ranges: Known<LimitRange>,
+    quotas: Known<ResourceQuota>,
+}
+
+impl fmt::Debug for ResourcePolicies {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("ResourcePolicies")
+    }
+}
+
+impl ResourcePolicies {
+    /// Watches both kinds until the stage stops.
+    pub fn follow(stage: &Stage, client: &Client) -> Self {
+        let all = watcher::Config::default;
+        Self {
+            limit_ranges: Known::follow(stage, client.clone(), all(), key),
+            quotas: Known::follow(stage, client.clone(), all(), key),
+        }
+    }
+
+    /// Returns the policy of `namespace`. It is empty until the first lists have arrived; the API
+    /// server enforces the real one regardless.
+    pub fn of(&self, namespace: &str) -> ResourcePolicy {
+        let (limit_ranges, quotas) = (self.limit_ranges.now(), self.quotas.now());
+        let limit_ranges = within(&limit_ranges, namespace).filter_map(|one| one.spec.as_ref());
+        let quotas = within(&quotas, namespace).filter_map(|one| one.spec.as_ref()?.hard.as_ref());
+        ResourcePolicy {
+            limit_ranges: limit_ranges.flat_map(|spec| spec.limits.clone()).collect(),
+            quota_resources: quotas.flat_map(|hard| hard.keys().cloned()).collect(),
+        }
+    }
+}
+
+fn key(object: &impl ResourceExt) -> Option<String> {
+    Some(format!("{}/{}", object.namespace()?, object.name_any()))
+}
+
+fn within<'a, K>(objects: &'a Objects<K>, namespace: &str) -> impl Iterator<Item = &'a K> {
+    let prefix = format!("{namespace}/");
+    let following = objects.range(prefix.clone()..);
+    let inside = following.take_while(move |(key, _)| key.starts_with(&prefix));
+    inside.map(|(_, object)| &**object)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_namespace_has_only_its_own_objects() {
+        let keys = ["sho/a", "shop-2/a", "shop/a", "shop/b", "shops/a"];
+        let entries = keys.map(|key| (key.to_owned(), Arc::new(key)));
+        let objects: Objects<&str> = entries.into_iter().collect();
+        let found: Vec<&str> = within(&objects, "shop").copied().collect();
+        assert_eq!(found, ["shop/a", "shop/b"]);
+    }
+}
