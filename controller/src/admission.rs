@@ -12,6 +12,7 @@ mod events;
 mod files;
 mod inject;
 mod marks;
+mod order;
 mod original;
 mod pause;
 mod probes;

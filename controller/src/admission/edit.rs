@@ -1,7 +1,9 @@
 //! A value that is changed step by step, and the JSON patch (RFC 6902) that says the same.
 
 use json_patch::jsonptr::PointerBuf;
-use json_patch::{AddOperation, Patch, PatchOperation, RemoveOperation, ReplaceOperation};
+use json_patch::{
+    AddOperation, MoveOperation, Patch, PatchOperation, RemoveOperation, ReplaceOperation,
+};
 use serde_json::Value;
 
 /// A value under change.
@@ -45,6 +47,15 @@ impl Edit {
         let mut path = PointerBuf::from_tokens(list.iter().copied());
         path.push_back(at);
         self.apply(PatchOperation::Add(AddOperation { path, value }));
+    }
+
+    /// Moves an item within a list. Both indices must exist.
+    pub(super) fn move_item(&mut self, list: &[&str], from: usize, to: usize) {
+        if from != to {
+            let list = PointerBuf::from_tokens(list.iter().copied());
+            let [from, path] = [from, to].map(|index| list.with_trailing_token(index));
+            self.apply(PatchOperation::Move(MoveOperation { from, path }));
+        }
     }
 
     /// Takes away what stands at a place.

@@ -13,7 +13,7 @@ use super::proxy_config::{self, Mesh};
 use super::resources::{InjectedResources, Sizing};
 use super::settings::{PRESERVE_SOURCE, Problem, Settings, Sidecar, not_understood};
 use super::skip::{Skip, is_copied, is_injected, obstacle};
-use super::{containers as parts, envoy, pause, probes, uninject};
+use super::{containers as parts, envoy, order, pause, probes, uninject};
 use crate::config::Injection;
 use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
@@ -85,7 +85,7 @@ impl Injector {
     }
 
     /// Injects a pod or a pod template. In one that is already injected, it rewrites the probes
-    /// that were added since.
+    /// that were added since, and moves the injected containers back into position.
     pub fn inject(&self, pod: &Value, around: Surroundings<'_>) -> Outcome {
         match self.is_wanted(pod, around) {
             Ok(None) => {}
@@ -101,7 +101,7 @@ impl Injector {
         }
         let was_injected = is_injected(pod);
         if was_injected && !probes::is_left(&pod["spec"]) {
-            return Outcome::Skipped(Skip::Injected);
+            return reorder(pod);
         }
         let mut edit = Edit::of(pod.clone());
         if was_injected || is_copied(pod) {
@@ -290,6 +290,21 @@ impl Injector {
         if let Some(text) = original.written() {
             pod.set(&["metadata", "annotations", ORIGINAL], json!(text));
         }
+    }
+}
+
+/// Handles a pod whose injection is complete, but for the positions of its containers.
+fn reorder(pod: &Value) -> Outcome {
+    let mut edit = Edit::of(pod.clone());
+    order::restore(&mut edit);
+    let (pod, patch) = edit.finish();
+    if patch.is_empty() {
+        return Outcome::Skipped(Skip::Injected);
+    }
+    Outcome::Injected {
+        pod,
+        patch,
+        warnings: Vec::new(),
     }
 }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod native_settings;
+mod reinvocation;
 mod resources;
 mod shapes;
 

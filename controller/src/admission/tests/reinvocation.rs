@@ -1,0 +1,61 @@
+//! The order of containers after a later webhook has added its own.
+
+use super::*;
+
+/// Adds containers at both ends of both lists, reinvokes the injector, and compares the order.
+fn check_order(change: impl FnOnce(&mut Injection), init_containers: &str, containers: &str) {
+    let injector = injector(change);
+    let mut pod = web();
+    pod["spec"]["initContainers"] = json!([{"name": "own"}]);
+    let (mut pod, _) = injected(&injector, &pod);
+    for list in ["initContainers", "containers"] {
+        let items = pod["spec"][list].as_array_mut().unwrap();
+        items.insert(0, json!({"name": "first"}));
+        items.push(json!({"name": "last"}));
+        for item in items {
+            item["image"] = json!("mirrored");
+        }
+    }
+    let (pod, _) = injected(&injector, &pod);
+    for (list, expected) in [
+        ("initContainers", init_containers),
+        ("containers", containers),
+    ] {
+        let items = pod["spec"][list].as_array().unwrap();
+        let names = items.iter().map(|item| item["name"].as_str().unwrap());
+        assert_eq!(names.collect::<Vec<_>>().join(" "), expected);
+        assert!(items.iter().all(|item| item["image"] == "mirrored"));
+    }
+    assert_eq!(inject(&injector, &pod), Outcome::Skipped(Skip::Injected));
+}
+
+#[test]
+fn a_native_sidecar_moves_to_the_front() {
+    let own = "first app last";
+    check_order(|_| (), "maille-proxy maille-init first own last", own);
+    let expected = "maille-init maille-proxy first own last";
+    check_order(|all| all.cni = true, expected, own);
+}
+
+#[test]
+fn envoy_moves_to_the_front_with_its_agent() {
+    let envoy = |all: &mut Injection| all.envoy_image = Some("envoy:1".to_owned());
+    let mut pod = web();
+    pod["metadata"]["annotations"] = json!({"maille.dev/sidecar": "envoy"});
+    let (mut pod, _) = injected(&injector(envoy), &pod);
+    let mut expected = pod["spec"]["initContainers"].as_array().unwrap().clone();
+    expected.push(json!({"name": "between"}));
+    let items = pod["spec"]["initContainers"].as_array_mut().unwrap();
+    items.insert(2, json!({"name": "between"}));
+    let (pod, _) = injected(&injector(envoy), &pod);
+    assert_eq!(pod["spec"]["initContainers"], json!(expected));
+}
+
+#[test]
+fn a_regular_sidecar_moves_to_the_front_and_its_redirection_to_the_end() {
+    let containers = "maille-proxy first app last";
+    let regular = |all: &mut Injection| all.native_sidecars = false;
+    check_order(regular, "first own last maille-init", containers);
+    let with_cni = |all: &mut Injection| (all.native_sidecars, all.cni) = (false, true);
+    check_order(with_cni, "maille-init first own last", containers);
+}
