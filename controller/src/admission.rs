@@ -24,6 +24,7 @@ mod server;
 mod settings;
 mod skip;
 mod uninject;
+mod update;
 
 pub use files::{FileError, Report, inject_file, uninject_file};
 pub use inject::{Injector, Outcome, Surroundings};

@@ -66,6 +66,33 @@ webhooks:
       - name: impossible
         expression: >-
           {{- include "maille.impossible" . | nindent 10 }}
+  # Keeps the rewritten probes and grace period when a pod's manifest is applied again. Other
+  # updates must not depend on a controller.
+  - name: update.inject.maille.dev
+    clientConfig:
+      service:
+        name: maille-webhook
+        namespace: {{ .Release.Namespace }}
+        path: /update
+    rules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [pods]
+        scope: Namespaced
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    timeoutSeconds: 5
+    failurePolicy: Ignore
+    namespaceSelector:
+      matchExpressions:
+        {{- include "maille.excluded" . | nindent 8 }}
+    matchConditions:
+      - name: injected
+        expression: >-
+          oldObject.metadata.?annotations[?'maille.dev/original'].hasValue()
+      - name: spec-changed
+        expression: object.spec != oldObject.spec
 {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1

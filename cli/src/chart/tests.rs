@@ -246,6 +246,9 @@ fn no_pod_that_can_have_no_sidecar_waits_for_a_controller() {
     let webhooks = injector.unwrap()["webhooks"].as_array().unwrap();
     let of = |policy: &str| -> Vec<(&Value, &Value, &str)> {
         let all = webhooks.iter().filter(|one| one["failurePolicy"] == policy);
+        // No update of a pod may wait for a controller, so only `Ignore` skips these webhooks.
+        let all =
+            all.filter(|one| policy == "Fail" || one["rules"][0]["operations"][0] == "CREATE");
         let parts = all.map(|one| {
             let [wanted, last] = one["matchConditions"].as_array().unwrap().as_slice() else {
                 panic!("{one}");

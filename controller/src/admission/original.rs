@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::edit::Edit;
+use super::marks::ORIGINAL;
 
 /// Kept in an annotation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,6 +37,13 @@ const HOLDERS: [&[&str]; 4] = [
 ];
 
 impl Original {
+    /// Reads the annotation of `pod`. A missing or malformed annotation counts as empty.
+    pub(super) fn of(pod: &Value) -> Self {
+        let text = pod["metadata"]["annotations"][ORIGINAL].as_str();
+        let parsed = text.and_then(|text| serde_json::from_str(text).ok());
+        parsed.unwrap_or_default()
+    }
+
     /// Makes sure that there is a list or a map at a place, and keeps what was there instead.
     pub(super) fn hold(&mut self, pod: &mut Edit, place: &[&str], empty: Value) {
         let before = pod.get(place).cloned();

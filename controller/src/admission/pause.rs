@@ -6,8 +6,8 @@ use super::edit::Edit;
 use super::original::Original;
 use super::settings::Settings;
 
-/// Seconds that a pod has to end in, pauses included.
-const GRACE: [&str; 2] = ["spec", "terminationGracePeriodSeconds"];
+/// The path of the pod's grace period, which includes `preStop` hooks.
+pub(super) const GRACE: [&str; 2] = ["spec", "terminationGracePeriodSeconds"];
 /// Where it does not say (Kubernetes).
 const DEFAULT_GRACE: i64 = 30;
 

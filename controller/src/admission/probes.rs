@@ -23,7 +23,8 @@ const KINDS: [(&str, &str, &[&str]); 5] = [
     ("lifecycle/postStart", "post-start", &["httpGet"]),
     ("lifecycle/preStop", "pre-stop", &["httpGet"]),
 ];
-const FORMS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
+/// The handlers that connect over the network.
+pub(super) const FORMS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
 /// The proxy waits no longer, seconds.
 const LONGEST: u64 = 3_600;
 /// The proxy takes no more of them.
@@ -93,6 +94,11 @@ pub(super) fn rewrite(pod: &mut Edit, original: &mut Original) -> Vec<Probe> {
         probes.push(probe);
     }
     probes
+}
+
+/// Returns the paths, within a container, of the probes and hooks that may be rewritten.
+pub(super) fn fields() -> [&'static str; 5] {
+    KINDS.map(|(field, ..)| field)
 }
 
 /// Whether there is a probe that does not go through the proxy yet.

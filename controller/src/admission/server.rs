@@ -33,6 +33,7 @@ use super::review::{self, Answer};
 use super::room::{BODY_TIMEOUT, Failure, Room};
 use super::settings::Problem;
 use super::skip::Skip;
+use super::update::keep_injected;
 use crate::guests::Guests;
 use crate::k8s::{self, Namespaces, ResourcePolicies, ResourcePolicy, Validation};
 use crate::model::State;
@@ -179,6 +180,10 @@ impl Admission {
                 let answer = self.inject(&asked).await;
                 self.metrics.seconds.observe(begun.elapsed().as_secs_f64());
                 answer
+            }
+            "/update" => {
+                let patch = keep_injected(&asked.old_object, &asked.object);
+                Ok(asked.allow().with_patch(&patch))
             }
             "/validate" => Ok(self.validate(&asked)),
             _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),

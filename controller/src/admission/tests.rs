@@ -5,6 +5,7 @@ mod native_settings;
 mod reinvocation;
 mod resources;
 mod shapes;
+mod updates;
 
 use std::collections::BTreeMap;
 

@@ -28,12 +28,7 @@ pub fn uninject(pod: &Value) -> Option<(Value, Patch)> {
 }
 
 pub(super) fn undo(pod: &mut Edit) {
-    let annotations = &pod.value()["metadata"]["annotations"];
-    let kept = annotations[ORIGINAL].as_str();
-    // One that somebody has spoilt tells nothing; the rest is taken out all the same.
-    let original: Original = kept
-        .and_then(|text| serde_json::from_str(text).ok())
-        .unwrap_or_default();
+    let original = Original::of(pod.value());
     for (list, names) in ADDED {
         remove_named(pod, list, names);
     }
