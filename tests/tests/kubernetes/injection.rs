@@ -1,6 +1,7 @@
 //! Whatever pod the API server takes, it takes with a sidecar; and the webhook asks for nobody's leave.
 
 mod pods;
+mod transparency;
 
 use std::path::Path;
 use std::time::Duration;
