@@ -33,8 +33,9 @@ use super::review::{self, Answer};
 use super::room::{BODY_TIMEOUT, Failure, Room};
 use super::settings::Problem;
 use super::skip::Skip;
+use super::update::keep_injected;
 use crate::guests::Guests;
-use crate::k8s::{self, Namespaces, Validation};
+use crate::k8s::{self, Namespaces, ResourcePolicies, ResourcePolicy, Validation};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::supervise::Stage;
@@ -96,6 +97,7 @@ impl AdmissionMetrics {
 pub struct Admission {
     injector: Injector,
     namespaces: Namespaces,
+    resource_policies: ResourcePolicies,
     events: Events,
     state: watch::Receiver<Arc<State>>,
     metrics: AdmissionMetrics,
@@ -109,12 +111,14 @@ impl Admission {
         client: Client,
         injector: Injector,
         namespaces: Namespaces,
+        resource_policies: ResourcePolicies,
         state: watch::Receiver<Arc<State>>,
         metrics: AdmissionMetrics,
     ) -> Self {
         Self {
             injector,
             namespaces,
+            resource_policies,
             events: Events::start(stage, client, metrics.dropped.clone()),
             state,
             metrics,
@@ -177,6 +181,10 @@ impl Admission {
                 self.metrics.seconds.observe(begun.elapsed().as_secs_f64());
                 answer
             }
+            "/update" => {
+                let patch = keep_injected(&asked.old_object, &asked.object);
+                Ok(asked.allow().with_patch(&patch))
+            }
             "/validate" => Ok(self.validate(&asked)),
             _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),
         }
@@ -208,7 +216,16 @@ impl Admission {
         let state = self.state.borrow().clone();
         let settings = state.mesh().settings();
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
-        let outcome = decide(&self.injector, &asked.object, vip_range, known, now).await;
+        let policy = self.resource_policies.of(&asked.namespace);
+        let outcome = decide(
+            &self.injector,
+            &asked.object,
+            vip_range,
+            &policy,
+            known,
+            now,
+        )
+        .await;
         let outcome = outcome.map_err(|error| {
             let text = format!("cannot look up namespace {}: {error}", asked.namespace);
             (StatusCode::SERVICE_UNAVAILABLE, text)
@@ -311,6 +328,7 @@ pub(super) async fn decide(
     injector: &Injector,
     pod: &Value,
     vip_range: Option<&VipRange>,
+    resource_policy: &ResourcePolicy,
     known: Result<Value, String>,
     now: impl Future<Output = Result<Value, String>>,
 ) -> Result<Outcome, String> {
@@ -319,6 +337,7 @@ pub(super) async fn decide(
             namespace,
             is_file: false,
             vip_range,
+            resource_policy: Some(resource_policy),
         };
         injector.inject(pod, around)
     };
