@@ -207,7 +207,7 @@ async fn a_join_that_is_asked_for_again_while_it_is_under_way_is_not_refused_for
         peer_address: "127.0.0.1:9".into(),
         token: token(&raft, "t1").await,
         min_level: 1,
-        max_level: 1,
+        max_level: xds_api::node::LEVEL,
         ..Default::default()
     };
     let ask = || raft.take_in(&core, join.clone(), false);
