@@ -17,6 +17,7 @@ mod seal;
 mod service;
 mod server_tls;
 mod tokens;
+mod trial;
 
 pub use accounts::{AUDIENCE, Account, AccountError, Accounts};
 pub use authority::{Asking, Authority, AuthoritySettings, Certified, Standing, Witness};

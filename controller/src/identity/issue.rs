@@ -131,6 +131,20 @@ pub(super) struct Grant<'a> {
     pub(super) controller: &'a str,
 }
 
+/// Returns the names in a controller's issuing certificate.
+pub(super) fn issuer_names(controller: &str, trust_domain: &str) -> Names {
+    Names {
+        common_name: format!("Maille issuer {controller}"),
+        uris: vec![format!("spiffe://{trust_domain}")],
+        ..Names::default()
+    }
+}
+
+/// Returns the DNS names in a controller's server certificate: the fixed one, then `extra`.
+pub(super) fn server_dns_names(extra: &[String]) -> Vec<String> {
+    [&[crate::peer_ca::SERVER_NAME.to_owned()], extra].concat()
+}
+
 /// The first second of a certificate that is made at `now` by this host's clock. Where that is far ahead of what time is agreed on, this counts: nobody
 /// else would take the certificate yet.
 pub(super) fn good_from(state: &State, now: i64) -> i64 {

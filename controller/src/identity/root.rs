@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
 
-use super::now;
 use super::seal::{DataKey, Keyring, SealError};
+use super::{now, trial};
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
 use crate::model::{Root, RootPhase, Sealed, State};
@@ -64,8 +64,9 @@ pub(super) fn found(
     state: &State,
     keyring: &Keyring,
     files: Option<&RootFiles>,
+    extra_dns: &[String],
 ) -> Result<SetTrust, RootError> {
-    let new = obtain(state.mesh().trust_domain(), files)?;
+    let new = obtain(state.mesh().trust_domain(), files, extra_dns)?;
     let (data_key, wrapped) = keyring.new_data_key(state.cluster_id())?;
     Ok(SetTrust {
         expected_revision: state.trust_revision(),
@@ -97,13 +98,24 @@ pub(super) fn secret_of(certificate: &[u8]) -> String {
     format!("root/{}", hex::encode(pki::fingerprint(certificate)))
 }
 
-/// A root that the mesh does not have yet: the files', or one that is made.
-pub(super) fn obtain(trust_domain: &str, files: Option<&RootFiles>) -> Result<OpenRoot, RootError> {
-    let (certificate, key) = match files {
-        Some(files) => bring(files)?,
-        None => make(trust_domain)?,
+/// Imports a new root from `files`, or generates one. An imported root must be able to certify the
+/// trust domain and the DNS names of a controller, including `extra_dns`.
+pub(super) fn obtain(
+    trust_domain: &str,
+    files: Option<&RootFiles>,
+    extra_dns: &[String],
+) -> Result<OpenRoot, RootError> {
+    let Some(files) = files else {
+        let (certificate, key) = make(trust_domain)?;
+        return Ok(OpenRoot { certificate, key });
     };
-    Ok(OpenRoot { certificate, key })
+    let (certificate, key) = bring(files)?;
+    let root = OpenRoot { certificate, key };
+    trial::verify(&root, trust_domain, extra_dns).map_err(|error| RootError::Unfit {
+        path: files.certificate.clone(),
+        reason: error.to_string(),
+    })?;
+    Ok(root)
 }
 
 fn make(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), RootError> {

@@ -113,12 +113,13 @@ pub(super) fn prepare(
     state: &State,
     keyring: &Keyring,
     files: Option<&RootFiles>,
+    extra_dns: &[String],
 ) -> Result<SetTrust, RotationError> {
     if other_root(state).is_some() {
         return Err(RotationError::UnderWay);
     }
     let before = root::open(state, keyring)?;
-    let new = root::obtain(state.mesh().trust_domain(), files)?;
+    let new = root::obtain(state.mesh().trust_domain(), files, extra_dns)?;
     if new.certificate == before.certificate {
         return Err(RotationError::SameFiles);
     }

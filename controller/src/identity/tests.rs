@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod disk;
+mod import;
 mod lapsed;
 mod names;
 mod pods;

@@ -95,7 +95,8 @@ async fn run(inner: Arc<Inner>, witness: Arc<dyn Witness>, stopping: Cancellatio
 
 impl Inner {
     fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
-        rotation::prepare(state, &self.keyring, self.settings.root.as_ref())
+        let files = self.settings.root.as_ref();
+        rotation::prepare(state, &self.keyring, files, &self.settings.names)
     }
 
     async fn keep_roots(

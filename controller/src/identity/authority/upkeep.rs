@@ -15,7 +15,7 @@ use crate::identity::issue::{self, Grant, IssueError, Issuing};
 use crate::identity::root::{self, RootError};
 use crate::identity::{controller_identity, now};
 use crate::model::{Command, Issuer, Mesh, Root, State};
-use crate::pki::{self, Names, P256Key, Purpose, Term};
+use crate::pki::{self, P256Key, Purpose, Term};
 use crate::telemetry::full_text;
 
 /// How often the clock is looked at: somebody may set it.
@@ -141,7 +141,8 @@ impl Inner {
 
     /// Two leaders in a row may both try: only the first one's write finds trust at revision 0.
     async fn found_root(&self, state: &State) -> Result<(), StepError> {
-        let command = root::found(state, &self.keyring, self.settings.root.as_ref())?;
+        let files = self.settings.root.as_ref();
+        let command = root::found(state, &self.keyring, files, &self.settings.names)?;
         let fingerprint = command
             .roots
             .first()
@@ -174,12 +175,7 @@ impl Inner {
             not_before: issue::good_from(state, now),
             not_after: now + ISSUER_LIFETIME,
         };
-        let trust_domain = state.mesh().trust_domain();
-        let names = Names {
-            common_name: format!("Maille issuer {}", self.settings.controller),
-            uris: vec![format!("spiffe://{trust_domain}")],
-            ..Names::default()
-        };
+        let names = issue::issuer_names(&self.settings.controller, state.mesh().trust_domain());
         let (certificate, root) = {
             let root = root::open(state, &self.keyring)?;
             let made = pki::issue(
@@ -225,11 +221,9 @@ impl Inner {
         };
         let key = P256Key::generate()?;
         let spiffe_id = controller_identity(state.mesh().trust_domain());
-        let mut dns = vec![crate::peer_ca::SERVER_NAME.to_owned()];
-        dns.extend(self.settings.names.iter().cloned());
         let grant = Grant {
             spiffe_id: &spiffe_id,
-            dns,
+            dns: issue::server_dns_names(&self.settings.names),
             workload: format!("maille-system/{}", self.settings.controller),
             pod: String::new(),
             reason: "controller".to_owned(),

@@ -1,0 +1,110 @@
+//! An imported root is rejected if proxies would reject its certificates.
+
+use rcgen::{
+    BasicConstraints, CidrSubnet, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, KeyUsagePurpose, NameConstraints,
+};
+
+use super::*;
+use crate::peer_ca::SERVER_NAME;
+use crate::telemetry::full_text;
+
+const WEBHOOK: &str = "maille-webhook.maille-system.svc";
+const CONSTRAINED: &str = "its name constraints reject the mesh's certificates";
+
+fn write_root(directory: &Path, change: impl FnOnce(&mut CertificateParams)) -> RootFiles {
+    let key = P256Key::generate().unwrap();
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    change(&mut params);
+    root_files(directory, params.self_signed(&key).unwrap().der(), &key)
+}
+
+fn dns(name: &str) -> GeneralSubtree {
+    GeneralSubtree::DnsName(name.to_owned())
+}
+
+fn permit(subtrees: Vec<GeneralSubtree>) -> impl FnOnce(&mut CertificateParams) {
+    |params| {
+        params.name_constraints = Some(NameConstraints {
+            permitted_subtrees: subtrees,
+            excluded_subtrees: Vec::new(),
+        });
+    }
+}
+
+/// Imports a root, and expects success or an error with the given text.
+#[track_caller]
+fn check(change: impl FnOnce(&mut CertificateParams), expected: Result<(), &str>) {
+    let directory = tempfile::tempdir().unwrap();
+    let files = write_root(directory.path(), change);
+    let imported = root::obtain("mesh.local", Some(&files), &[WEBHOOK.to_owned()]);
+    match (imported.map(drop).map_err(|e| full_text(&e)), expected) {
+        (Ok(()), Ok(())) => {}
+        (Err(error), Err(text)) if error.contains(text) && error.contains("root.crt") => {}
+        (found, _) => panic!("{found:?} instead of {expected:?}"),
+    }
+}
+
+#[test]
+fn name_constraints_must_admit_every_name_of_the_mesh() {
+    let mut company = DistinguishedName::new();
+    company.push(DnType::OrganizationName, "Example");
+    let company = GeneralSubtree::DirectoryName(company);
+    let subnet = GeneralSubtree::IpAddress(CidrSubnet::from_v4_prefix([10, 0, 0, 0], 8));
+    check(permit(vec![dns("example.com")]), Err(CONSTRAINED));
+    check(permit(vec![dns(SERVER_NAME)]), Err(CONSTRAINED));
+    check(permit(vec![company]), Err("use a"));
+    check(permit(vec![dns(SERVER_NAME), dns("svc")]), Ok(()));
+    check(permit(vec![subnet]), Ok(()));
+}
+
+#[test]
+fn a_root_must_be_valid_and_allowed_to_sign_for_clients_and_servers() {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    check(|_| (), Ok(()));
+    check(
+        |root| root.key_usages = vec![KeyUsagePurpose::DigitalSignature],
+        Err("keyCertSign"),
+    );
+    check(
+        |root| root.extended_key_usages = vec![ServerAuth],
+        Err("clientAuth"),
+    );
+    check(
+        |root| root.extended_key_usages = vec![ServerAuth, ClientAuth],
+        Ok(()),
+    );
+    check(
+        |root| root.not_before = rcgen::date_time_ymd(3000, 1, 1),
+        Err("not valid yet"),
+    );
+}
+
+#[tokio::test]
+async fn a_constrained_root_is_rejected_at_bootstrap_and_at_rotation() {
+    let directory = tempfile::tempdir().unwrap();
+    let write_constrained = || write_root(directory.path(), permit(vec![dns(SERVER_NAME)]));
+    let settings = AuthoritySettings {
+        root: Some(write_constrained()),
+        names: vec![WEBHOOK.to_owned()],
+        ..settings()
+    };
+    let site = start(&Alone::new(), KEK, settings);
+    let standing = site.stands(|now| *now != Standing::Waiting).await;
+    assert!(
+        matches!(&standing, Standing::Sealed(why) if why.contains(CONSTRAINED)),
+        "{standing:?}"
+    );
+    assert_eq!(site.alone.now().mesh().roots().len(), 0);
+
+    // Corrected files are picked up without a restart.
+    write_root(directory.path(), |_| ());
+    site.stands(|now| *now == Standing::Issuing).await;
+
+    write_constrained();
+    let rotation = site.authority.prepare_root(&site.alone.now());
+    let error = rotation.unwrap_err().to_string();
+    assert!(error.contains(CONSTRAINED), "{error}");
+    site.supervisor.stop().await;
+}

@@ -1,0 +1,115 @@
+//! Checks that proxies will accept the certificates of an imported root, before the mesh trusts it.
+
+use rustls_pki_types::{CertificateDer, UnixTime};
+use webpki::{EndEntityCert, KeyUsage};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::issue::{issuer_names, server_dns_names};
+use super::root::OpenRoot;
+use super::{controller_identity, now};
+use crate::pki::{self, CertificateError, KeyError, Names, P256Key, Purpose, Term};
+
+/// The reason why certificates under a root would be rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TrialError {
+    #[error(
+        "its name constraints reject the mesh's certificates, which contain SPIFFE IDs and the DNS \
+         names {0}; use a root without name constraints"
+    )]
+    NameConstraints(String),
+    #[error("a trial certificate issued under it fails verification ({0}); use another root")]
+    Rejected(webpki::Error),
+    #[error("its keyUsage does not include keyCertSign; use a root that may sign certificates")]
+    KeyUsage,
+    #[error(
+        "its extendedKeyUsage does not include both serverAuth and clientAuth; use a root with \
+         both, or without this extension"
+    )]
+    ExtendedKeyUsage,
+    #[error("it is not valid yet; check its notBefore date and this host's clock")]
+    NotYetValid,
+    #[error("cannot issue a trial certificate under it: {}", crate::telemetry::full_text(.0))]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+}
+
+/// Issues a chain like a controller's own, and verifies it as a proxy does. The chain is discarded.
+///
+/// A controller's certificate has every kind of name that a workload's has, and DNS names as well.
+/// `extra_dns` holds the configured ones.
+pub(super) fn verify(
+    root: &OpenRoot,
+    trust_domain: &str,
+    extra_dns: &[String],
+) -> Result<(), TrialError> {
+    check_root_restrictions(&root.certificate)?;
+    let names = Names {
+        common_name: "maille-system/trial".to_owned(),
+        uris: vec![controller_identity(trust_domain)],
+        dns: server_dns_names(extra_dns),
+        ..Names::default()
+    };
+    let (leaf, issuer) = issue_chain(root, trust_domain, &names)?;
+    verify_chain(&leaf, issuer, &root.certificate).map_err(|error| match error {
+        webpki::Error::NameConstraintViolation => TrialError::NameConstraints(names.dns.join(", ")),
+        other => TrialError::Rejected(other),
+    })
+}
+
+/// Returns a leaf and its issuing certificate.
+fn issue_chain(
+    root: &OpenRoot,
+    trust_domain: &str,
+    names: &Names,
+) -> Result<(CertificateDer<'static>, CertificateDer<'static>), TrialError> {
+    let term = Term {
+        not_before: now() - pki::BACKDATE,
+        not_after: now() + pki::BACKDATE,
+    };
+    let (issuer_key, leaf_key) = (P256Key::generate()?, P256Key::generate()?);
+    let issuer = pki::issue(
+        &issuer_names("trial", trust_domain),
+        Purpose::Issuing,
+        term,
+        &issuer_key,
+        &root.certificate,
+        &root.key,
+    )?;
+    let leaf = pki::issue(names, Purpose::Leaf, term, &leaf_key, &issuer, &issuer_key)?;
+    Ok((leaf, issuer))
+}
+
+fn verify_chain(
+    leaf: &CertificateDer<'_>,
+    issuer: CertificateDer<'_>,
+    root: &CertificateDer<'_>,
+) -> Result<(), webpki::Error> {
+    let anchors = [webpki::anchor_from_trusted_cert(root)?];
+    let (leaf, issuers) = (EndEntityCert::try_from(leaf)?, [issuer]);
+    let (algorithms, now) = (webpki::ALL_VERIFICATION_ALGS, UnixTime::now());
+    for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
+        leaf.verify_for_usage(algorithms, &anchors, &issuers, now, usage, None, None)?;
+    }
+    Ok(())
+}
+
+/// Checks the fields of a trust anchor that webpki ignores, but that other TLS libraries enforce.
+fn check_root_restrictions(root: &CertificateDer<'_>) -> Result<(), TrialError> {
+    let (_, root) = X509Certificate::from_der(root)
+        .map_err(|error| CertificateError::Parse(error.to_string()))?;
+    if root.validity().not_before.timestamp() > now() + pki::BACKDATE {
+        return Err(TrialError::NotYetValid);
+    }
+    if let Ok(Some(usage)) = root.key_usage()
+        && !usage.value.key_cert_sign()
+    {
+        return Err(TrialError::KeyUsage);
+    }
+    if let Ok(Some(usage)) = root.extended_key_usage()
+        && !(usage.value.server_auth && usage.value.client_auth)
+    {
+        return Err(TrialError::ExtendedKeyUsage);
+    }
+    Ok(())
+}
