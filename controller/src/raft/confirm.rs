@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::oneshot;
 use xds_api::maille::v1 as proto;
 
 use super::Raft;
@@ -104,13 +105,19 @@ fn majority(voters: &BTreeSet<NodeId>, confirmed: &BTreeSet<NodeId>) -> bool {
     voters.intersection(confirmed).count() > voters.len() / 2
 }
 
-/// What this controller has voted for. Asked of the engine itself: what it publishes comes a little later.
+/// Returns this controller's vote from the engine itself, because the engine's metrics lag.
+///
+/// Callers are often cancelled: a leader drops its remaining requests once a majority has confirmed
+/// it. openraft's `with_raft_state` logs an error in that case, so this uses its own channel.
 pub(super) async fn own_vote(core: &Core) -> Result<Vote, Refused> {
-    let vote = core
-        .engine
-        .with_raft_state(|state| stored_vote(state.vote_ref()));
+    let (sender, vote) = oneshot::channel();
+    let request = core.engine.external_request(|state| {
+        sender.send(stored_vote(state.vote_ref())).ok();
+    });
+    let sent = request.await;
+    sent.map_err(|fatal| Refused::Unavailable(fatal.to_string()))?;
     vote.await
-        .map_err(|fatal| Refused::Unavailable(fatal.to_string()))
+        .map_err(|_| Refused::Unavailable("Raft has stopped on this controller".into()))
 }
 
 /// Whether a voter with this vote has gone past a leader.
