@@ -8,11 +8,8 @@ use prometheus_client::registry::Registry;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 use tracing_subscriber::fmt::{MakeWriter, SubscriberBuilder};
+use xds_api::log_filter::{self, LogFilterError};
 use xds_api::stderr::{self, Stderr};
-
-/// The longest log level, in bytes: hundreds of parts of a program, each with its own. Whoever reaches the webhook can have one checked, and a filter takes
-/// many times the memory of its text.
-const LONGEST_LEVEL: usize = 4_096;
 
 /// How log lines look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,11 +33,9 @@ pub enum LogError {
         /// What is wrong with it.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// The level's text is too long to be one, or has spaces.
-    #[error(
-        "a log level must have no spaces and at most {LONGEST_LEVEL} bytes; use, for example, `info` or `info,maille_controller::raft=debug`"
-    )]
-    Form,
+    /// The text has a word that is neither a level nor a module path.
+    #[error(transparent)]
+    Filter(#[from] LogFilterError),
     /// Somebody set the log up before.
     #[error("logging is already set up in this process")]
     AlreadySet,
@@ -49,9 +44,10 @@ pub enum LogError {
     Thread(#[source] std::io::Error),
 }
 
-/// Whether a text is a valid log level, so that configuration can be checked without setting the log up.
-pub fn check_level(level: &str) -> Result<(), LogError> {
-    filter(level).map(|_| ())
+/// Validates a log level or filter without setting up logging, and returns it in normalized form.
+pub fn check_level(level: &str) -> Result<String, LogError> {
+    filter(level)?;
+    Ok(log_filter::normalize(level)?)
 }
 
 /// Libraries whose every `info` would drown ours, and one whose warnings hold what the API server has answered, Secrets among it; a level that names them
@@ -59,11 +55,7 @@ pub fn check_level(level: &str) -> Result<(), LogError> {
 const QUIET: [&str; 3] = ["openraft", "sled", "kube_client"];
 
 fn filter(level: &str) -> Result<EnvFilter, LogError> {
-    // The parser finds a directive's parts without the spaces before it, and cuts them out with these: it panics where that is within a letter.
-    if level.len() > LONGEST_LEVEL || level.contains(char::is_whitespace) {
-        return Err(LogError::Form);
-    }
-    let mut directives = level.to_owned();
+    let mut directives = log_filter::normalize(level)?;
     for library in QUIET {
         if !level.contains(library) {
             directives.push_str(&format!(",{library}=error"));
@@ -223,11 +215,17 @@ mod tests {
                 .to_string()
                 .contains("openraft=error")
         );
-        let long = "a".repeat(LONGEST_LEVEL + 1);
-        for wrong in ["info,=,", "info, é=debug", long.as_str()] {
+        for wrong in ["info,=,", "info, é=debug", "info,[span", "verbose"] {
             let refused = check_level(wrong).unwrap_err().to_string();
-            assert!(refused.contains("use, for example, `info`"), "{refused}");
+            assert!(refused.contains("`info`"), "{refused}");
         }
+    }
+
+    #[test]
+    fn warning_is_the_level_warn() {
+        assert_eq!(check_level("warning").unwrap(), "warn");
+        let [warning, warn] = ["warning", "warn"].map(|level| filter(level).unwrap().to_string());
+        assert_eq!(warning, warn);
     }
 
     #[test]

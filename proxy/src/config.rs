@@ -292,8 +292,10 @@ fn read_workload(fields: &mut Fields<'_>, several: bool, is_pod: bool) -> Option
 
 fn read_log(fields: &mut Fields<'_>) -> String {
     let log = fields.text("log").unwrap_or_else(|| "info".to_owned());
-    if let Err(error) = log.parse::<tracing_subscriber::EnvFilter>() {
-        fields.problem("log", format!("{log:?}: {error}"));
+    match xds_api::log_filter::normalize(&log).map(tracing_subscriber::EnvFilter::try_new) {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => fields.problem("log", format!("{log:?}: {error}")),
+        Err(error) => fields.problem("log", error.to_string()),
     }
     log
 }

@@ -10,6 +10,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
+use xds_api::log_filter::{self, LogFilterError};
 use xds_api::stderr::{self, Stderr};
 
 /// The log could not be set up or changed.
@@ -25,6 +26,9 @@ pub enum LogError {
         /// What is wrong with it.
         source: tracing_subscriber::filter::ParseError,
     },
+    /// The text has a word that is neither a level nor a module path.
+    #[error(transparent)]
+    Filter(#[from] LogFilterError),
     /// Somebody set the log up before.
     #[error("logging is already set up in this process")]
     AlreadySet,
@@ -59,7 +63,7 @@ impl LogLevel {
 
 fn parse(level: &str) -> Result<EnvFilter, LogError> {
     EnvFilter::builder()
-        .parse(level)
+        .parse(log_filter::normalize(level)?)
         .map_err(|source| LogError::Level {
             level: level.to_owned(),
             source,
@@ -128,6 +132,9 @@ mod tests {
         assert_eq!(level.get().unwrap(), "info");
         level.set("warn,maille_proxy::xds=debug").unwrap();
         assert_eq!(level.get().unwrap(), "maille_proxy::xds=debug,warn");
+        level.set("warning").unwrap();
+        level.set("verbose").unwrap_err();
+        assert_eq!(level.get().unwrap(), "warn");
     }
 
     #[derive(Debug, thiserror::Error)]
@@ -154,7 +161,9 @@ mod tests {
 
     #[test]
     fn what_is_no_level_is_refused_with_an_example() {
-        let refused = parse("info,=,").unwrap_err().to_string();
-        assert!(refused.contains("use a filter such as"), "{refused}");
+        for wrong in ["info,=,", "info,[span"] {
+            let refused = parse(wrong).unwrap_err().to_string();
+            assert!(refused.contains("a filter such as"), "{refused}");
+        }
     }
 }

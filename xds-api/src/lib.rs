@@ -8,6 +8,7 @@ pub mod issuance;
 pub mod join_token;
 pub mod lapsed;
 pub mod load_metrics;
+pub mod log_filter;
 
 mod liveness;
 pub mod mesh_version;

@@ -23,6 +23,7 @@ mod history;
 mod lapsed;
 mod live;
 mod loads;
+mod logs;
 mod matches;
 mod members;
 mod mirrors;

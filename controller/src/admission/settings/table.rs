@@ -306,8 +306,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "`info`",
         meaning: "The sidecar's log level.",
         read: |settings, text| {
-            check_level(text).map_err(|refusal| refusal.to_string())?;
-            settings.proxy.insert("log", json!(text));
+            let level = check_level(text).map_err(|refusal| refusal.to_string())?;
+            settings.proxy.insert("log", json!(level));
             Ok(())
         },
     },
