@@ -62,7 +62,7 @@ pub use clock::system_clock;
 pub use members::MembersError;
 pub use read::{Consistency, Read};
 pub use recover::Survivor;
-pub use restore::{Restored, restore};
+pub use restore::{Restored, SavedSnapshot, restore};
 pub use settings::{Addresses, OpenLog, OpenLogFn, Settings, Timing};
 pub use status::{MemberStatus, Status};
 pub use types::NodeId;

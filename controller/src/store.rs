@@ -6,10 +6,11 @@
 //! <dataDir>/lock             held while a process uses the directory
 //! <dataDir>/identity         cluster, node and directory ids
 //! <dataDir>/log/             segment files and the high-water mark
-//! <dataDir>/tables/          sled: what is looked up
+//! <dataDir>/tables/          sled, and the commit hint
 //! <dataDir>/snapshots/       one file a snapshot
 //! ```
 
+pub mod commit_hint;
 pub mod directory;
 pub mod failure;
 pub mod log;

@@ -5,6 +5,9 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+/// The response header that marks data which no quorum has confirmed. Its value is `true`.
+pub const STALE_HEADER: &str = "maille-stale";
+
 /// An incarnation (raised by a restore) and a mesh index within it. Ordered: a later one is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct MeshVersion {

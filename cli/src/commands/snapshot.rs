@@ -9,11 +9,12 @@ use tempfile::NamedTempFile;
 use tokio::process::Command;
 use tokio_stream::StreamExt;
 use xds_api::generated::maille::v1 as api;
+use xds_api::mesh_version::STALE_HEADER;
 
 use crate::args::operate::{Snapshot, SnapshotAction};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Format, Printer, data};
+use crate::printer::{Format, Printer, data, say};
 use crate::sibling;
 
 #[derive(Serialize)]
@@ -65,22 +66,27 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
             .next("choose a new file name; snapshots are never overwritten"));
     }
     let answer = cluster.call_once(async |mut client| {
-        let mut stream = client
-            .save_snapshot(api::SaveSnapshotRequest {})
-            .await?
-            .into_inner();
+        let response = client.save_snapshot(api::SaveSnapshotRequest {}).await?;
+        let is_stale = response.metadata().contains_key(STALE_HEADER);
+        let mut stream = response.into_inner();
         let mut bytes = Vec::new();
         while let Some(chunk) = stream.next().await {
             bytes.extend_from_slice(&chunk?.data);
         }
-        Ok(bytes)
+        Ok((bytes, is_stale))
     });
-    let bytes = answer
+    let (bytes, is_stale) = answer
         .await
         .map_err(|status| Failure::from_status("cannot save a snapshot", &status, &[]))?;
     write(file, &bytes).map_err(|error| {
         Failure::failed(format!("cannot write {}", file.display())).caused_by(error)
     })?;
+    if is_stale {
+        say(
+            "warning: the controller could not reach a quorum, so this snapshot may lack the \
+             latest writes; keep your previous snapshot, and check `maille members`",
+        );
+    }
     let saved = Saved {
         file: file.display().to_string(),
         bytes: bytes.len() as u64,

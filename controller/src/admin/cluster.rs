@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use tonic::metadata::MetadataValue;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
     Member, MembersResponse, ReadState, RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk,
     StatusResponse, TransferLeadershipRequest, TransferLeadershipResponse,
 };
+use xds_api::mesh_version::STALE_HEADER;
 
 use super::Author;
 use super::families::{ChunkStream, ClusterCalls};
@@ -106,9 +108,14 @@ impl ClusterCalls for Cluster {
         Ok(TransferLeadershipResponse { leader })
     }
 
-    async fn save_snapshot(&self) -> Result<ChunkStream, Status> {
-        let file = self.raft.save_snapshot().await?;
-        Ok(pieces(file).boxed())
+    async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
+        let saved = self.raft.save_snapshot().await?;
+        let mut response = tonic::Response::new(pieces(saved.file).boxed());
+        if saved.is_stale {
+            let value = MetadataValue::from_static("true");
+            response.metadata_mut().insert(STALE_HEADER, value);
+        }
+        Ok(response)
     }
 }
 

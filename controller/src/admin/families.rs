@@ -64,7 +64,7 @@ pub trait ClusterCalls: Debug + Send + Sync + 'static {
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status>;
     /// A consistent snapshot.
-    async fn save_snapshot(&self) -> Result<ChunkStream, Status>;
+    async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status>;
 }
 
 /// xDS clients of all controllers.

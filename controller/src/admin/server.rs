@@ -396,6 +396,6 @@ impl Admin for AdminService {
         request: Request<SaveSnapshotRequest>,
     ) -> Result<Response<ChunkStream>, Status> {
         self.permitted(&request, rights::SAVE_SNAPSHOT).await?;
-        self.cluster.save_snapshot().await.map(Response::new)
+        self.cluster.save_snapshot().await
     }
 }

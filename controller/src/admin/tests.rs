@@ -83,7 +83,7 @@ impl ClusterCalls for Absent {
     ) -> Result<TransferLeadershipResponse, Status> {
         absent()
     }
-    async fn save_snapshot(&self) -> Result<ChunkStream, Status> {
+    async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
         absent()
     }
 }

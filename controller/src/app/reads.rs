@@ -22,6 +22,9 @@ impl Reads for RaftReads {
             api::Consistency::Stale => Consistency::Stale,
         };
         Box::pin(async move {
+            if consistency == Consistency::Stale {
+                raft.require_data()?;
+            }
             let read = raft.read(consistency).await?;
             Ok(ReadView {
                 state: read.state,

@@ -17,6 +17,7 @@ use super::settings::Settings;
 use super::types::{Membership, NodeId, Peer, Types};
 use crate::model::State;
 use crate::store::StoreError;
+use crate::store::commit_hint::CommitHint;
 use crate::store::directory::Directory;
 use crate::store::log::{LogEngine, LogOptions, Position, path_in};
 use crate::store::snapshot::Snapshots;
@@ -128,6 +129,7 @@ impl Core {
         let log = LogStore::new(
             stores.log.clone(),
             stores.tables.clone(),
+            CommitHint::open(stores.tables.path())?,
             Some(stores.snapshots.clone()),
         );
         let voters = watch::Sender::default();

@@ -12,6 +12,7 @@ use tokio::sync::{Semaphore, oneshot};
 use super::payload;
 use super::types::{Entry, LogId, Types, Vote, log_id, position, stored_vote, vote};
 use crate::store::StoreError;
+use crate::store::commit_hint::CommitHint;
 use crate::store::log::{Done, LogEngine, Position};
 use crate::store::snapshot::Snapshots;
 use crate::store::table::{Row, Table, Tables};
@@ -28,6 +29,7 @@ const COMMITTED: &[u8] = b"committed";
 pub(super) struct LogStore {
     engine: Arc<dyn LogEngine>,
     tables: Arc<Tables>,
+    commit_hint: Arc<CommitHint>,
     /// What a purge must be covered by; `None` only where openraft's own suite drives the log without snapshots.
     snapshots: Option<Snapshots>,
     unsynced: Arc<Semaphore>,
@@ -37,11 +39,13 @@ impl LogStore {
     pub(super) fn new(
         engine: Arc<dyn LogEngine>,
         tables: Arc<Tables>,
+        commit_hint: CommitHint,
         snapshots: Option<Snapshots>,
     ) -> Self {
         Self {
             engine,
             tables,
+            commit_hint: Arc::new(commit_hint),
             snapshots,
             unsynced: Arc::new(Semaphore::new(UNSYNCED_BYTES)),
         }
@@ -110,6 +114,9 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        if let Some(committed) = &committed {
+            self.commit_hint.set(position(committed));
+        }
         let value = committed.map(|id| encode(position(&id)).into());
         self.tables.note(vec![Row {
             table: Table::Hints,
@@ -119,22 +126,19 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// A hint: it lets a restarted node show again what it showed before. It may be ahead of a log whose tail was not synced when others
-    /// made the quorum; then it is not used.
+    /// Returns the latest hint that is in the log, so that a restarted node serves its data again
+    /// without a quorum. A hint can be ahead of the log if other nodes formed the quorum.
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let Some(value) = self.tables.get(Table::Hints, COMMITTED)? else {
-            return Ok(None);
-        };
-        let Some(committed) = decode(&value) else {
-            return Ok(None);
-        };
-        let found = self
-            .engine
-            .read(committed.index..committed.index + 1, usize::MAX)?;
-        let is_present = found
-            .first()
-            .is_some_and(|entry| entry.position == committed);
-        Ok(is_present.then(|| log_id(committed)))
+        let durable = self.tables.get(Table::Hints, COMMITTED)?;
+        let durable = durable.and_then(|value| decode(&value));
+        let mut committed = None;
+        for hint in [durable, self.commit_hint.found()].into_iter().flatten() {
+            let found = self.engine.read(hint.index..hint.index + 1, usize::MAX)?;
+            if found.first().is_some_and(|entry| entry.position == hint) {
+                committed = committed.max(Some(hint));
+            }
+        }
+        Ok(committed.map(log_id))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>

@@ -74,6 +74,22 @@ impl Raft {
         }
     }
 
+    /// Checks that this controller has loaded its state, so that an empty state is not mistaken for
+    /// an empty mesh.
+    ///
+    /// # Errors
+    /// The controller is still starting, or knows of no committed write.
+    pub fn require_data(&self) -> Result<(), AgreementError> {
+        if self.core().is_some() && !self.0.state.borrow().cluster_id().is_empty() {
+            return Ok(());
+        }
+        Err(AgreementError::Unavailable(
+            "this controller has no data yet: it is starting, or is waiting for a leader; use \
+             another controller, or start a majority of them"
+                .into(),
+        ))
+    }
+
     /// Waits until this controller has applied the entry.
     async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<Read, AgreementError> {
         let mut states = self.state();

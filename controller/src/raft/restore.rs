@@ -35,11 +35,23 @@ pub struct Restored {
     pub from_cluster: String,
 }
 
+/// A verified snapshot for a backup.
+#[derive(Debug)]
+pub struct SavedSnapshot {
+    /// The snapshot.
+    pub file: SnapshotFile,
+    /// Whether it may lack acknowledged writes, because no quorum confirmed it.
+    pub is_stale: bool,
+}
+
 impl Raft {
-    /// A verified snapshot of everything that was acknowledged to anybody before the call; where there is no majority, of what is applied here.
-    pub async fn save_snapshot(&self) -> Result<SnapshotFile, AgreementError> {
+    /// Saves every write that was acknowledged before the call or, without a quorum, the local
+    /// state.
+    pub async fn save_snapshot(&self) -> Result<SavedSnapshot, AgreementError> {
         let core = self.require_core()?;
-        if let Err(why) = self.read(Consistency::Consistent).await {
+        let confirmed = self.read(Consistency::Consistent).await;
+        self.require_data()?;
+        if let Err(why) = &confirmed {
             tracing::warn!(%why, "saving a snapshot that may lack the latest writes");
         }
         // openraft's own word comes a little later than the answer to a write.
@@ -75,7 +87,12 @@ impl Raft {
             covered = written?.snapshot;
         }
         let file = core.stores.snapshots.current();
-        file.ok_or_else(|| AgreementError::Unavailable("there is nothing to save yet".into()))
+        let file =
+            file.ok_or_else(|| AgreementError::Unavailable("there is nothing to save yet".into()))?;
+        Ok(SavedSnapshot {
+            file,
+            is_stale: confirmed.is_err(),
+        })
     }
 }
 

@@ -177,6 +177,11 @@ impl Tables {
         self.send(Job { rows, done: None });
     }
 
+    /// Returns the directory of the tables.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Bytes on the disk.
     pub fn disk_bytes(&self) -> u64 {
         fs::metadata(self.path.join(DATABASE)).map_or(0, |m| m.len())

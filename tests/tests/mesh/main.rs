@@ -43,6 +43,7 @@ mod secrets;
 mod services;
 mod settings;
 mod shared_host;
+mod stale_reads;
 mod standing;
 mod statistics;
 mod timeouts;

@@ -104,7 +104,7 @@ async fn no_key_is_on_the_disk_or_in_a_backup_and_the_scan_finds_them_once_the_s
     for _ in 0..120 {
         write(&raft, Command::Tick).await;
     }
-    let backup = raft.save_snapshot().await.unwrap();
+    let backup = raft.save_snapshot().await.unwrap().file;
     let state = raft.state().borrow().clone();
     let keyring = Keyring::new(
         Secrets::load(&here.path().join("secrets"))

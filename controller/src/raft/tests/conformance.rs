@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use crate::raft::log_store::LogStore;
 use crate::raft::machine::Machine;
 use crate::raft::types::Types;
+use crate::store::commit_hint::CommitHint;
 use crate::store::directory::DirectoryId;
 use crate::store::log::{LogOptions, OnFailure, SegmentLog};
 use crate::store::media::Disk;
@@ -48,7 +49,8 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Fresh {
             watch::Sender::default(),
             Arc::default(),
         );
-        Ok((home, LogStore::new(log, tables, None), machine))
+        let hint = CommitHint::open(tables.path()).unwrap();
+        Ok((home, LogStore::new(log, tables, hint, None), machine))
     }
 }
 

@@ -129,7 +129,7 @@ async fn a_snapshot_is_saved_while_an_earlier_one_is_written() {
         written(&raft, &format!("earlier-{round}")).await;
         let later = async {
             let last = written(&raft, &format!("later-{round}")).await.index;
-            let saved = raft.save_snapshot().await.unwrap();
+            let saved = raft.save_snapshot().await.unwrap().file;
             let covered = saved.header().position.unwrap().index;
             assert!(covered >= last, "{covered} of {last}");
         };
@@ -145,7 +145,7 @@ async fn a_snapshot_has_what_was_written_through_whoever_saves_it() {
         for name in NAMES {
             let raft = cluster.raft(name);
             let last = written(&raft, &format!("{name}-{round}")).await.index;
-            let saved = raft.save_snapshot().await.unwrap();
+            let saved = raft.save_snapshot().await.unwrap().file;
             let covered = saved.header().position.unwrap().index;
             assert!(covered >= last, "{name}: {covered} of {last}");
         }
@@ -159,7 +159,7 @@ async fn a_saved_snapshot_becomes_a_new_cluster() {
     cluster.settled().await;
     let raft = cluster.raft("c1");
     let before = written(&raft, "kept").await;
-    let saved = raft.save_snapshot().await.unwrap();
+    let saved = raft.save_snapshot().await.unwrap().file;
     let copy = cluster.path().join("saved.snapshot");
     std::fs::copy(saved.path(), &copy).unwrap();
     let incarnation = raft.state().borrow().mesh().incarnation();

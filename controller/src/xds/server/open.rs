@@ -31,7 +31,7 @@ const CATCH_UP: Duration = Duration::from_secs(5);
 /// The largest request: a client that returns with 100,000 names and their versions.
 const MAX_REQUEST: usize = 16 << 20;
 /// Says, in the response's head, that this controller could not confirm that its view is the newest.
-const STALE: HeaderName = HeaderName::from_static("maille-stale");
+const STALE: HeaderName = HeaderName::from_static(xds_api::mesh_version::STALE_HEADER);
 
 /// Opens a stream. The response's head goes out once the first request was read and admitted.
 pub(super) async fn open(

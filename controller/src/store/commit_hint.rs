@@ -1,0 +1,148 @@
+//! The last committed log position, in a file that is written at once and never synced.
+//!
+//! A controller that restarts without a quorum replays its log up to this position. The tables hold
+//! the position too, and keep it through a power cut, but they are flushed seconds later. This file
+//! keeps those seconds through the death of the process. Losing it loses no data.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+
+use bytes::{Buf, BufMut};
+
+use super::StoreError;
+use super::log::Position;
+
+const NAME: &str = "committed";
+const FORMAT: u32 = 1;
+/// The format, the position, and a checksum of both.
+const BYTES: usize = 4 + 24 + 4;
+
+/// The open file. A thread writes it, because even an unsynced write can wait for the file system.
+#[derive(Debug)]
+pub struct CommitHint {
+    found: Option<Position>,
+    latest: Arc<Mutex<Position>>,
+    writer: Option<(SyncSender<()>, JoinHandle<()>)>,
+}
+
+impl CommitHint {
+    /// Opens the file in `directory`, or creates it.
+    ///
+    /// # Errors
+    /// The writer thread cannot be started. A file that cannot be used, for example on a full disk,
+    /// is not an error.
+    pub fn open(directory: &Path) -> Result<Self, StoreError> {
+        let path = directory.join(NAME);
+        let found = std::fs::read(&path).ok().and_then(|bytes| decode(&bytes));
+        let latest = Arc::<Mutex<Position>>::default();
+        let (wake, woken) = mpsc::sync_channel(1);
+        let mut options = File::options();
+        let file = options.write(true).create(true).truncate(false).open(&path);
+        let shared = Arc::clone(&latest);
+        let write = move || {
+            let Ok(file) = file else { return };
+            for () in woken {
+                let position = *shared.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Err(error) = file.write_all_at(&encode(position), 0) {
+                    tracing::debug!(%error, "cannot write the commit hint");
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("commit-hint".into());
+        let thread = thread
+            .spawn(write)
+            .map_err(|error| StoreError::io("start the writer thread of", &path, error))?;
+        Ok(Self {
+            found,
+            latest,
+            writer: Some((wake, thread)),
+        })
+    }
+
+    /// Returns the position that the file held when it was opened.
+    pub const fn found(&self) -> Option<Position> {
+        self.found
+    }
+
+    /// Records a position without blocking.
+    pub fn set(&self, position: Position) {
+        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = position;
+        if let Some((wake, _)) = &self.writer {
+            // If the channel is full, the pending write picks up this position.
+            wake.try_send(()).ok();
+        }
+    }
+}
+
+impl Drop for CommitHint {
+    fn drop(&mut self) {
+        if let Some((wake, thread)) = self.writer.take() {
+            drop(wake);
+            if thread.join().is_err() {
+                tracing::error!("the commit hint thread panicked");
+            }
+        }
+    }
+}
+
+fn encode(position: Position) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(BYTES);
+    bytes.put_u32_le(FORMAT);
+    bytes.put_u64_le(position.term);
+    bytes.put_u64_le(position.leader);
+    bytes.put_u64_le(position.index);
+    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<Position> {
+    let mut fields = bytes.get(size_of_val(&FORMAT)..BYTES)?;
+    let position = Position {
+        term: fields.get_u64_le(),
+        leader: fields.get_u64_le(),
+        index: fields.get_u64_le(),
+    };
+    // Compares the format and the checksum.
+    (encode(position) == bytes).then_some(position)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    const fn at(index: u64) -> Position {
+        Position {
+            term: 2,
+            leader: 3,
+            index,
+        }
+    }
+
+    #[test]
+    fn the_last_position_is_found_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let hint = CommitHint::open(directory.path()).unwrap();
+        assert_eq!(hint.found(), None);
+        (1..=1000).for_each(|index| hint.set(at(index)));
+        drop(hint);
+        let found = CommitHint::open(directory.path()).unwrap().found();
+        assert_eq!(found, Some(at(1000)));
+    }
+
+    #[test]
+    fn a_damaged_file_is_ignored() {
+        let good = encode(at(7));
+        assert_eq!(decode(&good), Some(at(7)));
+        for offset in 0..BYTES {
+            let mut flipped = good.clone();
+            flipped[offset] ^= 1;
+            assert_eq!(decode(&flipped), None, "byte {offset}");
+            assert_eq!(decode(&good[..offset]), None, "{offset} bytes");
+        }
+    }
+}
