@@ -25,6 +25,7 @@ mod payload;
 mod propose;
 mod read;
 mod recover;
+mod replacement;
 mod restore;
 mod room;
 mod service;

@@ -302,16 +302,16 @@ impl Raft {
         if let Some((node, _)) = known {
             return Ok(proto::join_response::Answer::Joined(proto::Joined { node }));
         }
-        match join.token.is_empty() {
-            true => {
-                self.make_room(core, &join).await?;
-                self.check_newcomer(&join)?;
-            }
-            false => {
-                self.check_newcomer(&join)?;
-                self.pay(&join).await?;
-            }
+        if join.token.is_empty() {
+            self.check_named(&join)?;
+            self.check_level(&join)?;
+        } else {
+            // These checks come first, so that a rejected controller keeps its token.
+            self.check_name_is_free(core, &join).await?;
+            self.check_level(&join)?;
+            self.pay(&join).await?;
         }
+        self.remove_namesake(core, &join).await?;
         // A join that was cut short goes on under the id that it was given.
         let node = match self.described_as(&join.directory) {
             Some(node) => node,
@@ -380,22 +380,8 @@ impl Raft {
         Ok(joined.answer.unwrap_or(nobody))
     }
 
-    /// Who else is described by the newcomer's name: a member, or one whose join or removal was cut short.
-    pub(super) fn namesake(&self, join: &proto::JoinRequest) -> Option<NodeId> {
-        let state = self.0.state.borrow();
-        let mut members = state.members().values();
-        members
-            .find(|member| member.name == join.name && member.directory != join.directory)
-            .map(|member| member.id)
-    }
-
-    fn check_newcomer(&self, join: &proto::JoinRequest) -> Result<(), Status> {
-        if let Some(same) = self.namesake(join) {
-            return Err(Status::already_exists(format!(
-                "the name {} belongs to member {same}; give this controller another `name`, or remove that member first (`maille members remove {same}`)",
-                join.name
-            )));
-        }
+    /// Rejects a controller that does not support the cluster's feature level.
+    fn check_level(&self, join: &proto::JoinRequest) -> Result<(), Status> {
         let level = self.0.state.borrow().mesh().level();
         if !(join.min_level..=join.max_level).contains(&level) {
             return Err(Status::failed_precondition(format!(

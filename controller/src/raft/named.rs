@@ -20,12 +20,9 @@ use crate::config::numbered;
 const DISMISS_AFTER: Duration = Duration::from_secs(60);
 
 impl Raft {
-    /// Makes room for a controller that shows no token: it must be named here, and whoever had its name must have gone.
-    pub(super) async fn make_room(
-        &self,
-        core: &Core,
-        join: &proto::JoinRequest,
-    ) -> Result<(), Status> {
+    /// Authorizes a join without a token: the configuration must list the controller, and any
+    /// member with its name must be unreachable.
+    pub(super) fn check_named(&self, join: &proto::JoinRequest) -> Result<(), Status> {
         let settings = &self.0.settings;
         if !settings.peers_are_members {
             return Err(Status::permission_denied(
@@ -51,12 +48,6 @@ impl Raft {
                 join.name
             )));
         }
-        let removed = self.remove(core, lost).await;
-        removed.map_err(|error| Status::unavailable(error.to_string()))?;
-        tracing::warn!(
-            name = join.name,
-            "a controller returned without its data; removed its previous membership"
-        );
         Ok(())
     }
 
