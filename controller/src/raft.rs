@@ -3,6 +3,7 @@
 //! openraft is named only here. Raft, its log and its calls run on a runtime of their own: a storm of handshakes elsewhere must not cost an
 //! election.
 
+mod addresses;
 mod agreement;
 mod archive;
 mod clients;
@@ -10,6 +11,7 @@ mod clock;
 mod comparison;
 mod confirm;
 mod core;
+mod discovery;
 mod formation;
 mod held;
 mod leader;
@@ -25,6 +27,7 @@ mod payload;
 mod propose;
 mod read;
 mod recover;
+mod replacement;
 mod restore;
 mod room;
 mod service;
@@ -62,7 +65,7 @@ pub use clock::system_clock;
 pub use members::MembersError;
 pub use read::{Consistency, Read};
 pub use recover::Survivor;
-pub use restore::{Restored, restore};
+pub use restore::{Restored, SavedSnapshot, restore};
 pub use settings::{Addresses, OpenLog, OpenLogFn, Settings, Timing};
 pub use status::{MemberStatus, Status};
 pub use types::NodeId;
