@@ -8,10 +8,10 @@ BINARIES := maille maille-controller maille-proxy maille-init
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
-SCRIPTS := .ci/run tests/run tests/setup tests/peers/fetch tests/fixtures/record
+SCRIPTS := .ci/run tests/fuzz tests/run tests/setup tests/peers/fetch tests/fixtures/record
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
-	demo-kubernetes bench release install uninstall deb images order setup setup-system
+	demo-kubernetes bench fuzz release install uninstall deb images order setup setup-system
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
@@ -65,6 +65,10 @@ demo-kubernetes: setup-system
 
 bench: setup-system release
 	tests/bench $(ARGS)
+
+# Needs a C++ compiler. ARGS: seconds, then the targets to run instead of all.
+fuzz: setup
+	tests/fuzz $(or $(ARGS),600)
 
 # Statically linked binaries in target/release-bin.
 release:

@@ -34,6 +34,9 @@ pub fn run_sidecar(hosted: Hosted, kept: Kept) -> anyhow::Result<()> {
     let first = hosted.workloads().first();
     let first = first.context("no workload is configured")?.clone();
     let workloads = hosted.workloads().len();
+    if !first.client_address.preserve_ports.is_empty() {
+        crate::net::acquire_capability()?;
+    }
     run(&first, workloads, async |log| {
         sidecar::serve(hosted, kept, log).await
     })

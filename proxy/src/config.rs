@@ -10,6 +10,7 @@ mod probes;
 mod problems;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod users;
 mod values;
 mod workload;
@@ -21,6 +22,7 @@ pub use listen::{Bind, Listen};
 pub use pod::Pod;
 pub use probes::{ContainerProbe, HttpQuestion, ProbeKind, Question, Scheme};
 pub use problems::{InvalidConfig, Problem};
+pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
 pub use users::Users;
 pub use values::{Egress, HostPort, Label, LogFormat, Protocol, Redirection, Subdomain, duration};
 pub use workload::{Port, Workload};
@@ -82,6 +84,10 @@ pub struct Config {
     pub redirection: Redirection,
     /// Where DNS questions about other names go. Empty: what `/etc/resolv.conf` says.
     pub resolvers: Vec<SocketAddr>,
+    /// Limits on HTTP messages and streams.
+    pub http: HttpLimits,
+    /// How the application learns the address of its client.
+    pub client_address: ClientAddress,
     /// Threads of the data path.
     pub workers: usize,
     /// From the end of `drain_delay` until connections that are left are cut.
@@ -199,6 +205,8 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     let virtual_ranges = fields.texts("virtualRanges");
     let redirection = fields.text("redirection").unwrap_or_default();
     let resolvers = read_resolvers(&mut fields, "resolvers");
+    let http = HttpLimits::read(fields.mapping("http"));
+    let client_address = ClientAddress::read(fields.mapping("clientAddress"));
     let workers = fields.number("workers", WORKERS).unwrap_or(1);
     let drain_timeout = fields.duration("drainTimeout", DRAIN_TIMEOUT);
     let drain_delay = fields.duration("drainDelay", DRAIN_DELAY);
@@ -242,6 +250,8 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
         virtual_ranges: virtual_ranges.clone(),
         redirection,
         resolvers: resolvers.clone(),
+        http,
+        client_address: client_address.clone(),
         workers,
         drain_timeout,
         drain_delay,

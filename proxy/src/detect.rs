@@ -55,8 +55,14 @@ pub fn detect(bytes: &[u8]) -> Option<Detected> {
     detect_http1(bytes)
 }
 
-/// What it is taken for that could still be several things and does not go on. Servers wait longer for a request's line than this
-/// proxy does: as opaque bytes the rest of it would pass unseen. Methods have capitals.
+/// Returns whether inconclusive bytes may be forwarded to the server. The HTTP/2 preface contains a
+/// request line, to which an HTTP/1 server would respond.
+pub fn may_forward(bytes: &[u8]) -> bool {
+    !bytes.trim_ascii_start().contains(&b'\n')
+}
+
+/// Guesses the protocol of inconclusive bytes that cannot be forwarded. Servers wait longer for a
+/// request line than the sidecar does, so anything that begins like a method counts as HTTP.
 pub fn unfinished(bytes: &[u8]) -> Detected {
     let begins = |first: &u8| first.is_ascii_uppercase() || is_line_end(*first);
     match bytes.first().is_some_and(begins) {
@@ -75,8 +81,8 @@ fn detect_tls(bytes: &[u8]) -> Option<Detected> {
     (bytes.len() > 5).then_some(Detected::Tls)
 }
 
-/// A method, one space, a target, one space, `HTTP/` and a version (RFC 9112 §3); some servers take a tab for a space. A target
-/// that starts with `/` after a method in capitals is enough, so that a request line that comes in pieces is not waited for.
+/// Looks for a request line (RFC 9112 §3). Some servers accept a tab for a space. While the line is
+/// incomplete, a method in capitals and a `/` are enough, so that no part of a path is forwarded.
 fn detect_http1(bytes: &[u8]) -> Option<Detected> {
     let method = bytes.iter().position(|byte| !is_token(*byte));
     let Some(end) = method else {
@@ -88,10 +94,10 @@ fn detect_http1(bytes: &[u8]) -> Option<Detected> {
     let capitals = bytes[..end]
         .iter()
         .all(|byte| byte.is_ascii_uppercase() || *byte == b'-');
-    if capitals && bytes.get(end + 1) == Some(&b'/') {
-        return Some(Detected::Http1);
-    }
-    let Some(line) = bytes.iter().position(|byte| *byte == b'\n') else {
+    let Some(line) = memchr::memchr(b'\n', bytes) else {
+        if capitals && bytes.get(end + 1) == Some(&b'/') {
+            return Some(Detected::Http1);
+        }
         if bytes[end..].iter().any(|byte| !is_text(*byte)) {
             return Some(Detected::Opaque);
         }
@@ -160,6 +166,8 @@ mod tests {
         check(b"QUIT\r\n", Some(Detected::Opaque));
         check(b"get key\r\n", Some(Detected::Opaque));
         check(b"GET key\r\n", Some(Detected::Opaque));
+        check(b"GET /key\r\n", Some(Detected::Opaque));
+        check(b"SOURCE /mount ICE/1.0\r\n", Some(Detected::Opaque));
         check(b"*1\r\n$4\r\nPING\r\n", Some(Detected::Opaque));
         check(b"SSH-2.0-OpenSSH\r\n", Some(Detected::Opaque));
         check(b"\x00\x00", Some(Detected::Opaque));

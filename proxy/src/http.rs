@@ -3,18 +3,22 @@
 //! Inside, an upgrade is an exchange whose bodies are the bytes of the new protocol: the request carries `Upgrade`, the
 //! response is 101 (or 2xx to a CONNECT). Each server and client here translates that to and from its own wire.
 
+mod admission;
 mod application;
 mod body;
 mod copy;
 mod cors;
-mod early_answer;
+mod exchange;
 mod failure;
-mod half_close;
+mod h1;
+mod handler;
 mod headers;
 mod interim;
+mod large_heads;
 mod login;
 mod matching;
 mod mesh;
+mod pool;
 mod replay;
 mod retry;
 mod rewrite;
@@ -23,20 +27,28 @@ mod tunnel;
 mod upgrade;
 mod watch;
 
+pub use admission::SharedSlots;
 pub use application::Application;
 pub use body::{Body, BodyError};
 pub use copy::{BodyCopy, Uncopied};
 pub use cors::{CrossOrigin, preflight};
+pub use exchange::exchange;
 pub use failure::{Asked, Failure, Unserved};
-pub use headers::{FORWARDED_CLIENT, change, clean_response, forget_caller, forget_hops, is_grpc};
+pub use h1::{ReadError, reject_connection, serve_http1};
+pub use handler::Handler;
+pub use headers::{
+    FORWARDED_CLIENT, FORWARDED_FOR, append_forwarded_for, change, clean_response, forget_caller,
+    forget_hops, is_grpc,
+};
 pub use interim::Interim;
+pub use large_heads::HeadReservation;
 pub use login::Login;
 pub use matching::{is_target, select};
-pub use mesh::{Arrival, Kind, arrive, exchange};
+pub use mesh::{Arrival, ClientIp, Kind, Recipient, arrive};
 pub use replay::Replay;
 pub use retry::{backoff, grpc_status, is_gateway_error, retriable_status, worth_retrying};
 pub use rewrite::{redirect, rewrite};
-pub use serve::{Handler, answer, serve_http1, serve_http1_until, serve_http2, serve_http2_until};
+pub use serve::{answer, respond_with, serve_http2};
 pub use tunnel::{TunnelError, tunnel};
 pub use upgrade::Upgrade;
 pub use watch::{Waiting, Watch};

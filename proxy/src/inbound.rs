@@ -4,6 +4,7 @@
 //! application's port, which is unmeshed. The original destination tells which.
 
 mod arrivals;
+mod connection;
 mod foreign;
 mod mesh;
 mod opaque;
@@ -13,8 +14,9 @@ mod request;
 
 pub use arrivals::Arrivals;
 
+use crate::config::ClientAddress;
 use crate::http::Application;
-use crate::net;
+use crate::net::{self, Dialer};
 use crate::policy::PeerIdentity;
 use crate::shared::{Shared, accept_all};
 use crate::telemetry::Pace;
@@ -44,6 +46,8 @@ pub struct Settings {
     pub own: Vec<SocketAddr>,
     /// Whether the host has other workloads: then ports that are not this one's are not reached through it.
     pub several: bool,
+    /// How the application learns the address of its client.
+    pub client_address: ClientAddress,
     /// What the log has named as refused, the same for all workers.
     pub refused: Arc<Pace<String>>,
 }
@@ -65,21 +69,20 @@ struct Ends {
 }
 
 impl Ends {
-    fn of(stream: &TcpStream, local: IpAddr) -> io::Result<Self> {
-        let client = stream.peer_addr()?;
-        Ok(Self {
+    fn new(client: SocketAddr, local: IpAddr) -> Self {
+        Self {
             client: SocketAddr::new(client.ip().to_canonical(), client.port()),
             local,
-        })
+        }
     }
 }
 
 impl Way {
-    fn of(stream: &TcpStream, own: &[SocketAddr]) -> io::Result<Self> {
+    fn of(stream: &TcpStream, client: SocketAddr, own: &[SocketAddr]) -> io::Result<Self> {
         let local = stream.local_addr()?;
         let original = net::original_destination(stream)?;
         Ok(match local == original || owns(own, original) {
-            true => Self::Mesh(Ends::of(stream, local.ip())?),
+            true => Self::Mesh(Ends::new(client, local.ip())),
             false => Self::Redirected(original),
         })
     }
@@ -104,7 +107,7 @@ impl Inbound {
     /// Serves nothing yet.
     pub fn new(shared: Shared, settings: Settings) -> Arc<Self> {
         Arc::new(Self {
-            applications: Applications::new(CONNECT_LIMIT, shared.tasks.clone()),
+            applications: Applications::new(CONNECT_LIMIT, shared.limits, shared.tasks.clone()),
             shared,
             settings,
         })
@@ -114,8 +117,8 @@ impl Inbound {
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
         let (inbound, begun) = (self.clone(), drain.begun());
-        let accepting = accept_all(tasks, drain, listener, move |stream| {
-            inbound.clone().serve(stream)
+        let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+            inbound.clone().serve(stream, client)
         });
         tokio::select! {
             () = accepting => {}
@@ -124,17 +127,22 @@ impl Inbound {
     }
 
     /// One connection, from its first byte to its last.
-    pub async fn serve(self: Arc<Self>, stream: TcpStream) {
-        match Way::of(&stream, &self.settings.own) {
+    pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
+        match Way::of(&stream, client, &self.settings.own) {
             Ok(Way::Mesh(ends)) => mesh::serve(self, stream, ends).await,
-            Ok(Way::Redirected(original)) => self.serve_redirected(stream, original).await,
+            Ok(Way::Redirected(original)) => self.serve_redirected(stream, client, original).await,
             Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
 
     /// One connection that was going to `original`, an application's port: it is not from the mesh.
-    pub async fn serve_redirected(self: Arc<Self>, stream: TcpStream, original: SocketAddr) {
-        plain::serve(self, stream, original).await;
+    pub async fn serve_redirected(
+        self: Arc<Self>,
+        stream: TcpStream,
+        client: SocketAddr,
+        original: SocketAddr,
+    ) {
+        plain::serve(self, stream, client, original).await;
     }
 
     /// Whether peers may reach a port through this workload at all.
@@ -148,14 +156,15 @@ impl Inbound {
         applications.any(|application| application.port() == port)
     }
 
-    /// The application behind `port`, for a peer that reached this host at `local`, over connections of all peers or of one. None: nothing that
-    /// peers may reach.
+    /// Returns the application behind `port` for a connection with these `ends`, or `None` if
+    /// clients may not reach that port. With `of`, its connections serve only that identity.
     fn application(
         &self,
         port: u16,
-        local: IpAddr,
+        ends: Ends,
         of: Option<&PeerIdentity>,
     ) -> Option<Arc<Application>> {
+        let local = ends.local;
         let addresses = match self.settings.applications.get(&port) {
             Some(Some(address)) => vec![*address],
             // An application of the workload may listen on the loopback only. That comes last: many programs trust whoever calls from there. Of any
@@ -186,8 +195,27 @@ impl Inbound {
             .into_iter()
             .filter(|address| !owns(&self.settings.own, *address))
             .collect();
-        let of = of.map(|peer| peer.id.clone());
-        (!reachable.is_empty()).then(|| self.applications.get((reachable, of)))
+        if reachable.is_empty() {
+            return None;
+        }
+        let settings = &self.settings.client_address;
+        let preserves = settings.preserve_ports.contains(&port);
+        let announces = settings.proxy_protocol_ports.contains(&port);
+        if !preserves && !announces {
+            return Some(
+                self.applications
+                    .get((reachable, of.map(|peer| peer.id.clone()))),
+            );
+        }
+        // These connections name one client, so no other may use them.
+        let mut dialer = Dialer::new(reachable);
+        if preserves {
+            dialer.preserve_source(ends.client.ip());
+        }
+        if announces {
+            dialer.send_proxy_header(ends.client, SocketAddr::new(local, port));
+        }
+        Some(self.applications.create(dialer))
     }
 }
 
@@ -211,7 +239,8 @@ mod tests {
         busy.listen(0).unwrap();
         let address = busy.local_addr().unwrap().as_socket().unwrap();
         let _kept = TcpStream::connect(address).await.unwrap();
-        let application = inbound.application(address.port(), address.ip(), None);
+        let application =
+            inbound.application(address.port(), Ends::new(address, address.ip()), None);
         let application = application.unwrap();
         // It has time once somebody waits.
         let accepting = async { busy.accept().unwrap() };
@@ -230,7 +259,7 @@ mod tests {
             ..Settings::default()
         };
         let inbound = Inbound::new(proxy.shared.clone(), settings);
-        let found = inbound.application(application.port(), by_v6, None);
+        let found = inbound.application(application.port(), Ends::new(application, by_v6), None);
         let found = found.unwrap();
         found.connect().await.unwrap();
         drop(listening);
@@ -247,7 +276,8 @@ mod tests {
                 ..Settings::default()
             };
             let inbound = Inbound::new(proxy.shared.clone(), settings);
-            let found = |port| inbound.application(port, application.ip(), None);
+            let found =
+                |port| inbound.application(port, Ends::new(application, application.ip()), None);
             [8080, 9000].map(|port| found(port).is_some())
         };
         assert_eq!(ports(&[(8080, Some(application))]), [true, false]);

@@ -16,6 +16,7 @@ pub mod access_log;
 pub mod identity;
 pub mod net;
 pub mod detect;
+pub mod http1;
 pub mod policy;
 pub mod tls;
 pub mod wire;
@@ -33,6 +34,9 @@ pub mod registration;
 pub mod admin;
 pub mod agent;
 pub mod app;
+
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 
 #[cfg(test)]
 mod fakes;

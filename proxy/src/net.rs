@@ -1,22 +1,26 @@
 //! Sockets: accepting, where a redirected connection was going, connecting, cutting.
 
+mod dialer;
 mod kept;
 mod listening;
 mod owner;
 mod prefixed;
 mod redirected;
-pub(crate) mod transparent;
+mod transparent;
 
+pub use dialer::Dialer;
 pub use kept::{Kept, tell_started};
 pub use listening::others_listen;
 pub use owner::{Owner, Owners, is_welcome};
 pub use prefixed::Prefixed;
 pub use redirected::{is_redirected, source};
+pub(crate) use transparent::acquire_capability;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
+use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 /// Connections that the kernel keeps while the proxy is busy: a burst of a few thousand clients, not more than the
@@ -31,6 +35,9 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(50);
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// And then this often.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The peer counts as gone after 15 minutes without a reply. TCP retransmits data for as long, so
+/// an idle connection survives every network pause that a busy one survives.
+const KEEPALIVE_PROBES: u32 = 90;
 /// How addresses begin that stand for one of IPv4 where there is only IPv6 (NAT64): always for a public one (RFC 6052 §3.1).
 const NAT64: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
@@ -164,11 +171,19 @@ pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
 
 /// Connects, within `limit`.
 pub async fn connect(address: SocketAddr, limit: Duration) -> Result<TcpStream, ConnectError> {
+    connect_with(TcpStream::connect(address), address, limit).await
+}
+
+async fn connect_with(
+    connecting: impl Future<Output = io::Result<TcpStream>>,
+    address: SocketAddr,
+    limit: Duration,
+) -> Result<TcpStream, ConnectError> {
     let refused = |error: io::Error| ConnectError::Refused {
         address,
         kind: error.kind(),
     };
-    let stream = tokio::time::timeout(limit, TcpStream::connect(address))
+    let stream = tokio::time::timeout(limit, connecting)
         .await
         .map_err(|_| ConnectError::TimedOut { address, limit })?
         .map_err(refused)?;
@@ -176,57 +191,55 @@ pub async fn connect(address: SocketAddr, limit: Duration) -> Result<TcpStream, 
     Ok(stream)
 }
 
-/// Connects to the first of a server's `addresses` that does not refuse, within `limit`.
-pub async fn connect_any(
-    addresses: &[SocketAddr],
-    limit: Duration,
-) -> Result<TcpStream, ConnectError> {
-    let mut last = ConnectError::Nowhere;
-    for address in addresses {
-        match connect(*address, limit).await {
-            Ok(stream) => return Ok(stream),
-            // Whoever listens there has no time, and none at its other addresses either.
-            Err(error @ ConnectError::TimedOut { .. }) => return Err(error),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-/// Ends a connection once the peer's kernel has answered nothing of what was sent for so long. By itself ours would try for a quarter of an hour.
-///
-/// The limit holds for keepalive, too, and counts from the peer's last word (tcp(7), `TCP_USER_TIMEOUT`). So several questions have to fit into it: where the
-/// first is asked after it, one lost packet ends a connection that is only silent.
-pub fn give_up_after(stream: &TcpStream, limit: Duration) -> Result<(), ConnectError> {
-    let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new()
-        .with_time(limit / 3)
-        .with_interval(limit / 6);
-    let set = socket.set_tcp_keepalive(&keepalive);
-    set.map_err(|error| ConnectError::Gone(error.kind()))?;
-    expect_answers_within(stream, limit)
-}
-
-/// The same for a connection that is not silent for as long as `KEEPALIVE_IDLE`: its keepalive never asks.
-pub fn expect_answers_within(stream: &TcpStream, limit: Duration) -> Result<(), ConnectError> {
-    let set = SockRef::from(stream).set_tcp_user_timeout(Some(limit));
-    set.map_err(|error| ConnectError::Gone(error.kind()))
-}
-
 /// Small messages leave at once, and a dead peer is found.
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
-        .with_interval(KEEPALIVE_INTERVAL);
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Ends the connection by a reset: the peer must not take what it got for a whole.
+/// Closes the connection with a reset, so that the peer does not take it for complete.
 pub fn reset(stream: TcpStream) {
+    reset_on_close(&stream);
+}
+
+/// Makes the kernel send a reset when the socket is closed.
+pub fn reset_on_close(stream: &TcpStream) {
     if let Err(error) = stream.set_zero_linger() {
         tracing::debug!(%error, "connection closed before it could be reset");
     }
+}
+
+/// Returns a future that completes when the kernel has sent all bytes that were written.
+pub fn sent(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
+    // With this mark, the socket is writable only while no byte is unsent.
+    let marked = SockRef::from(stream).set_tcp_notsent_lowat(1);
+    let stream = marked.and_then(|()| duplicate(stream));
+    async move {
+        if let Ok(stream) = stream {
+            stream.writable().await.ok();
+        }
+    }
+}
+
+/// Returns a future that completes when the connection breaks.
+pub fn broken(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
+    let stream = duplicate(stream);
+    async move {
+        match stream {
+            Ok(stream) => drop(stream.ready(Interest::ERROR).await),
+            // Without a free descriptor, only the next write can find out.
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// Returns another descriptor of the same socket, for which the runtime has cached no readiness.
+fn duplicate(stream: &TcpStream) -> io::Result<TcpStream> {
+    TcpStream::from_std(SockRef::from(stream).try_clone()?.into())
 }
 
 #[cfg(test)]
@@ -273,14 +286,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lost_question_ends_no_silent_connection() {
-        let (client, _server) = pair().await;
-        let limit = Duration::from_secs(30);
-        give_up_after(&client, limit).unwrap();
-        let socket = SockRef::from(&client);
-        let (idle, interval) = (socket.tcp_keepalive_time(), socket.tcp_keepalive_interval());
-        let third = idle.unwrap() + 2 * interval.unwrap();
-        assert!(third < limit, "{third:?}");
+    async fn an_idle_connection_survives_a_pause_of_15_minutes() {
+        let (client, server) = pair().await;
+        for stream in [client, server] {
+            let socket = SockRef::from(&stream);
+            let probes = socket.tcp_keepalive_retries().unwrap();
+            let limit = probes * socket.tcp_keepalive_interval().unwrap();
+            assert!(limit >= Duration::from_secs(15 * 60), "{limit:?}");
+        }
     }
 
     #[tokio::test]
@@ -293,8 +306,8 @@ mod tests {
         let address = busy.local_addr().unwrap().as_socket().unwrap();
         let _kept = connect(address, Duration::from_secs(5)).await.unwrap();
         let other = listen(any, false).unwrap();
-        let addresses = [address, other.local_addr().unwrap()];
-        let asked = connect_any(&addresses, Duration::from_millis(100)).await;
+        let dialer = Dialer::new(vec![address, other.local_addr().unwrap()]);
+        let asked = dialer.connect(Duration::from_millis(100)).await;
         let error = asked.unwrap_err();
         assert!(matches!(error, ConnectError::TimedOut { .. }), "{error}");
     }

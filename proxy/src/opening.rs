@@ -1,182 +1,159 @@
-//! The first moments of a connection whose protocol is not known: whoever speaks first tells.
+//! Protocol detection at the start of a connection.
 //!
-//! A client that speaks is listened to. One that stays silent for a moment may be waiting for the server, so the server is
-//! connected then, and whichever speaks first decides: the server's bytes make the connection opaque, the client's are
-//! detected as ever. So a server-first protocol waits `HEAD_START` once, and an HTTP client that connects early and speaks
-//! late is still HTTP.
+//! Usually the client's first bytes decide. A client that has sent nothing, or nothing conclusive,
+//! may be waiting for the server. So after [`HEAD_START`] the sidecar connects to the server
+//! tentatively and forwards those bytes. If the server then sends first, the connection is opaque.
+//! If the client turns out to speak HTTP, the tentative connection is dropped.
 
 use crate::detect::hello::{Asked, asked};
-use crate::detect::{Detected, detect, unfinished};
+use crate::detect::{Detected, detect, may_forward, unfinished};
 use crate::drain::Drain;
-use crate::tcp::Upstream;
+use crate::tcp::Stream;
 use bytes::BytesMut;
 use std::future::poll_fn;
 use std::io;
-use std::mem::MaybeUninit;
-use std::pin::Pin;
-use std::task::{Poll, ready};
+use std::task::Poll::{Pending, Ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::time::error::Elapsed;
 
-/// How long a client may be silent before the server is connected too. Clients that speak first do so within a round trip
-/// on the same host; ten milliseconds is what a server-first protocol pays on a port that declares nothing.
+/// How long the sidecar waits for conclusive bytes before it connects to the server. A client on
+/// the same host sends them sooner. Other protocols pay this delay once for each connection.
 pub const HEAD_START: Duration = Duration::from_millis(10);
-/// How long the rest of a first line may take. Then it is taken for what it looks like.
+/// How long the rest of a first line or a ClientHello may take, if there is no server to ask.
 const PARTIAL: Duration = Duration::from_secs(1);
-/// How long a client that has said nothing is listened to once a drain has begun: its first words may be on their way.
+/// How long a silent client is waited for once a drain has begun. Its request may be in transit.
 const LAST_MOMENT: Duration = Duration::from_millis(100);
-/// Read at once: a request's head, mostly.
-const FIRST_READ: usize = 4 * 1024;
 
-/// What is known after the first moments.
+/// The result of protocol detection. The client's stream still holds all bytes that were read.
 #[derive(Debug)]
 pub struct Opening {
-    /// What it speaks.
+    /// The protocol.
     pub detected: Detected,
-    /// What the client has said already.
-    pub first: BytesMut,
-    /// The server, where it was connected meanwhile. Not for HTTP, which has connections of its own: a server that takes one at a time
-    /// would wait for this one.
-    pub upstream: Option<Upstream>,
-    /// Whether the server has spoken first.
+    /// The tentative connection to the server, if there is one and the protocol is not HTTP.
+    pub upstream: Option<Stream>,
+    /// Whether the server sent bytes before the client did.
     pub server_first: bool,
 }
 
-impl Opening {
-    /// Where it is known before anybody speaks.
-    pub fn opaque() -> Self {
+impl From<Detected> for Opening {
+    fn from(detected: Detected) -> Self {
         Self {
-            detected: Detected::Opaque,
-            first: BytesMut::new(),
+            detected,
             upstream: None,
             server_first: false,
         }
     }
 }
 
-/// Waits until `client` says something, or ends, and takes nothing of it. False: a drain has found it silent, and need not wait for it.
-pub async fn speaks(client: &TcpStream, drain: &Drain) -> bool {
-    let mut byte = [0];
+/// Waits until `client` sends bytes or closes. Returns false if it is still silent during a drain.
+pub async fn speaks(client: &mut Stream, drain: &Drain) -> bool {
     let given_up = async {
         drain.begun().await;
         tokio::time::sleep(LAST_MOMENT).await;
     };
     tokio::select! {
         biased;
-        // Whoever reads sees how it ended.
-        _ = client.peek(&mut byte) => true,
+        _ = poll_fn(|context| client.poll_readable(context)) => true,
         () = given_up => false,
     }
 }
 
-/// Finds out what `client` speaks. `head_start`: None where the server never speaks first.
-pub async fn open<C, E>(
-    client: &mut C,
+/// Detects the protocol of `client`. With a `head_start`, `connect` opens a tentative connection to
+/// the server after that time.
+pub async fn open<E>(
+    client: &mut Stream,
     head_start: Option<Duration>,
-    connect: impl AsyncFnOnce() -> Result<Upstream, E>,
+    connect: impl AsyncFnOnce() -> Result<Stream, E>,
 ) -> Result<Opening, E>
 where
-    C: AsyncRead + Unpin,
     E: From<io::Error>,
 {
     let mut first = BytesMut::new();
-    let Some(head_start) = head_start else {
-        let detected = first_bytes(client, &mut first).await?;
-        return Ok(Opening {
-            detected,
-            first,
-            upstream: None,
-            server_first: false,
-        });
-    };
-    if let Ok(detected) = tokio::time::timeout(head_start, first_bytes(client, &mut first)).await {
-        let detected = detected?;
-        return Ok(Opening {
-            detected,
-            first,
-            upstream: None,
-            server_first: false,
-        });
-    }
-    let mut upstream = connect().await?;
-    let (detected, server_first) = tokio::select! {
-        biased;
-        detected = first_bytes(client, &mut first) => (detected?, false),
-        said = upstream.readable() => said.map(|_| (Detected::Opaque, true))?,
-    };
-    let is_http = matches!(detected, Detected::Http1 | Detected::Http2);
-    Ok(Opening {
-        detected,
-        first,
-        upstream: (!is_http).then_some(upstream),
-        server_first,
-    })
-}
-
-/// Waits for all that `client` opens TLS with. What it says meanwhile that is no TLS, or does not go on, is left as it is.
-pub async fn hello<C, E>(client: &mut C) -> Result<Opening, E>
-where
-    C: AsyncRead + Unpin,
-    E: From<io::Error>,
-{
-    let mut first = BytesMut::new();
-    while asked(&first) == Asked::Unknown {
-        match next(client, &mut first).await {
-            Err(_) | Ok(Ok(0)) => break,
-            Ok(read) => read?,
-        };
-    }
-    Ok(Opening {
-        detected: Detected::Tls,
-        first,
-        upstream: None,
-        server_first: false,
-    })
-}
-
-/// Reads until the bytes tell. What was read stays in `first` if this is dropped.
-async fn first_bytes<C>(client: &mut C, first: &mut BytesMut) -> io::Result<Detected>
-where
-    C: AsyncRead + Unpin,
-{
-    loop {
-        if let Some(detected) = detect(first) {
-            return Ok(detected);
+    let opening = match head_start {
+        None => match read_until(client, &mut first, detect).await? {
+            Some(detected) => detected.into(),
+            None => unfinished(&first).into(),
+        },
+        Some(head_start) => {
+            let reading = read_until(client, &mut first, detect);
+            match tokio::time::timeout(head_start, reading).await {
+                Ok(detected) => detected?.unwrap_or(Detected::Opaque).into(),
+                // Boxed, because few connections get here.
+                Err(_) => Box::pin(race(client, &mut first, connect().await?)).await,
+            }
         }
-        match next(client, first).await {
-            Err(_) => return Ok(unfinished(first)),
-            // The client has ended its half: nothing more will tell.
-            Ok(Ok(0)) => return Ok(Detected::Opaque),
-            Ok(read) => read?,
-        };
-    }
+    };
+    client.unread(first.freeze());
+    Ok(opening)
 }
 
-/// Reads more. A client may be silent for as long as it likes; the kernel's keepalive finds those that are gone. One that has begun goes on soon.
-async fn next<C>(client: &mut C, first: &mut BytesMut) -> Result<io::Result<usize>, Elapsed>
-where
-    C: AsyncRead + Unpin,
-{
-    if first.is_empty() {
-        Ok(read(client, first).await)
-    } else {
-        tokio::time::timeout(PARTIAL, read(client, first)).await
-    }
-}
-
-/// Reads what is there, over the stack: thousands of clients that are silent hold no buffer.
-async fn read<C>(client: &mut C, first: &mut BytesMut) -> io::Result<usize>
-where
-    C: AsyncRead + Unpin,
-{
-    poll_fn(|context| {
-        let mut room = [MaybeUninit::uninit(); FIRST_READ];
-        let mut read = ReadBuf::uninit(&mut room);
-        ready!(Pin::new(&mut *client).poll_read(context, &mut read))?;
-        first.extend_from_slice(read.filled());
-        Poll::Ready(Ok(read.filled().len()))
+/// Forwards inconclusive bytes until the client's bytes decide, or the server sends any.
+async fn race(client: &mut Stream, first: &mut BytesMut, mut server: Stream) -> Opening {
+    let mut server_first = false;
+    let detected = poll_fn(|context| {
+        while let Ready(read) = client.poll_read(context) {
+            // The relay reports how the connection ended.
+            let Ok(Some(bytes)) = read else {
+                return Ready(Detected::Opaque);
+            };
+            first.extend_from_slice(&bytes);
+            if let Some(detected) = detect(first) {
+                return Ready(detected);
+            }
+        }
+        if may_forward(first) && matches!(server.poll_send_ahead(context, first), Ready(Err(_))) {
+            return Ready(Detected::Opaque);
+        }
+        if server.poll_readable(context).is_pending() {
+            return Pending;
+        }
+        server_first = first.is_empty();
+        Ready(Detected::Opaque)
     })
-    .await
+    .await;
+    // Requests use pooled connections, and a server that serves one connection at a time would
+    // wait for this one.
+    let is_http = matches!(detected, Detected::Http1 | Detected::Http2);
+    if is_http && server.has_sent_ahead() {
+        // After a normal close, some servers would run the partial line as an HTTP/0.9 request.
+        server.reset();
+    }
+    Opening {
+        detected,
+        upstream: (!is_http).then_some(server),
+        server_first,
+    }
+}
+
+/// Waits for the whole TLS ClientHello, unless the client sends something else or pauses.
+pub async fn hello<E: From<io::Error>>(client: &mut Stream) -> Result<Opening, E> {
+    let mut first = BytesMut::new();
+    let is_complete = |bytes: &[u8]| (asked(bytes) != Asked::Unknown).then_some(Detected::Tls);
+    read_until(client, &mut first, is_complete).await?;
+    client.unread(first.freeze());
+    Ok(Detected::Tls.into())
+}
+
+/// Reads into `first` until `decide` has a result. Returns `None` if the client pauses after its
+/// first byte, and `Opaque` if it closes. Cancelling this future loses no bytes.
+async fn read_until(
+    client: &mut Stream,
+    first: &mut BytesMut,
+    decide: impl Fn(&[u8]) -> Option<Detected>,
+) -> io::Result<Option<Detected>> {
+    // A client may be silent for any time. TCP keepalive detects one that is gone.
+    let Some(bytes) = client.read().await? else {
+        return Ok(Some(Detected::Opaque));
+    };
+    *first = bytes.into();
+    loop {
+        if let Some(detected) = decide(first) {
+            return Ok(Some(detected));
+        }
+        match tokio::time::timeout(PARTIAL, client.read()).await {
+            Ok(Ok(Some(bytes))) => first.extend_from_slice(&bytes),
+            // The relay delivers the bytes, and then reports how the connection ended.
+            Ok(_) => return Ok(Some(Detected::Opaque)),
+            Err(_) => return Ok(None),
+        }
+    }
 }

@@ -76,7 +76,7 @@ impl Outbound {
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
         let outbound = self.clone();
-        accept_all(tasks, drain, listener, move |stream| {
+        accept_all(tasks, drain, listener, move |stream, _| {
             outbound.clone().serve(stream)
         })
         .await;
@@ -309,7 +309,12 @@ mod tests {
             outbound.leave_mesh(stream, destination).await;
             let stream = TcpStream::connect(address).await.unwrap();
             let error = target::OpaqueError::Unavailable("nobody is there");
-            opaque::refuse(&outbound, &binding.bound, stream, &error);
+            opaque::refuse(
+                &outbound,
+                &binding.bound,
+                crate::tcp::Stream::new(stream),
+                &error,
+            );
         }
         let text = log.text();
         for refused in ["203.0.113.7:5432", "nobody is there"] {

@@ -233,7 +233,7 @@ fn with_id(packet: &[u8], id: u16) -> Vec<u8> {
 }
 
 /// Whether a packet is the answer to what was asked: the id, the answer bit, and the same question.
-fn answers(asked: &[u8], answer: &[u8]) -> bool {
+pub(crate) fn answers(asked: &[u8], answer: &[u8]) -> bool {
     let Some(end) = question_end(asked) else {
         return false;
     };

@@ -1,12 +1,17 @@
 //! What both directions of the data path hold.
 
 use crate::access_log::AccessLog;
+use crate::config::HttpLimits;
 use crate::drain::Drain;
+use crate::http::{self, Handler, SharedSlots};
 use crate::metrics::Metrics;
 use crate::snapshot::{Directory, Snapshot};
 use crate::supervise::Tasks;
+use crate::tcp::Stream;
 use crate::tls::Mesh;
+use crate::wire;
 use futures_util::FutureExt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -26,6 +31,10 @@ pub struct Shared {
     pub tasks: Tasks,
     /// Waits for what is under way.
     pub drain: Drain,
+    /// Limits on HTTP messages and streams.
+    pub limits: HttpLimits,
+    /// The slots for requests that the HTTP/2 clients of this direction share.
+    pub slots: SharedSlots,
 }
 
 /// What the process has once, whichever workload a connection is for.
@@ -44,21 +53,48 @@ impl Shared {
     pub fn snapshot<T>(&self, look: impl FnOnce(&Arc<Snapshot>) -> T) -> T {
         look(&self.directory.snapshots().borrow())
     }
+
+    /// Serves an HTTP/1 connection. After `ending` has completed, it takes no new request.
+    pub fn serve_http1<E: Future<Output = ()>, H: Handler>(
+        &self,
+        stream: Stream,
+        ending: E,
+        handler: H,
+    ) -> impl Future<Output = ()> + use<E, H> {
+        http::serve_http1(stream, self.limits, self.drain.work(), ending, handler)
+    }
+
+    /// Serves an HTTP/2 connection in the same way. The future is boxed, so that the tasks of other
+    /// connections need no space for it.
+    pub fn serve_http2<E: Future<Output = ()>, H: Handler>(
+        &self,
+        stream: Stream,
+        client: wire::Client,
+        ending: E,
+        handler: H,
+    ) -> impl Future<Output = ()> + use<E, H> {
+        let (capacity, work) = ((self.limits, self.slots.clone()), self.drain.work());
+        let io = stream.into_io();
+        Box::pin(http::serve_http2(
+            io, client, capacity, work, ending, handler,
+        ))
+    }
 }
 
-/// Gives each connection to `serve`, in a task of its own, for as long as it is polled.
+/// Spawns `serve` for each connection and the address of its client, for as long as it is polled.
+/// After a reset, the socket no longer knows that address, but its bytes can still be read.
 pub async fn accept_all<F>(
     tasks: Tasks,
     drain: Drain,
     listener: TcpListener,
-    serve: impl Fn(TcpStream) -> F,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
     loop {
-        let (stream, _) = crate::net::accept(&listener).await;
+        let (stream, client) = crate::net::accept(&listener).await;
         let held = drain.work();
         // Not an async block around it: that would take the room of the connection's whole life twice.
-        tasks.spawn(serve(stream).map(move |()| drop(held)));
+        tasks.spawn(serve(stream, client).map(move |()| drop(held)));
     }
 }

@@ -110,3 +110,15 @@ impl Authority {
         Mesh::new(vec![leaf.der().clone()], &key, roots, Arc::default()).unwrap()
     }
 }
+
+/// Returns true, and says so, if a test that needs root must be skipped. In CI, it fails instead.
+pub(crate) fn skip_unless_root() -> bool {
+    use std::io::Write;
+    let skips = !rustix::process::geteuid().is_root();
+    if skips {
+        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "needs root");
+        // The test harness hides what `eprintln!` prints in a test that passes.
+        writeln!(std::io::stderr(), "SKIPPED: needs root").ok();
+    }
+    skips
+}

@@ -18,6 +18,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, CommonState, HandshakeKind, RootCertStore, ServerConfig};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use verify::ClientVerifier;
@@ -35,22 +36,51 @@ pub enum Form {
     Opaque,
 }
 
+/// The revision of `maille/1` that two sidecars have negotiated by ALPN.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Revision {
+    /// `maille/1`, as the first release speaks it.
+    Original,
+    /// `maille/1.1`. The [`crate::wire`] module lists the differences.
+    Current,
+}
+
+impl Revision {
+    const CURRENT_ALPN: &[u8] = b"maille/1.1";
+
+    /// Returns the revision of a connection between two sidecars.
+    pub fn of(state: &CommonState) -> Self {
+        if state.alpn_protocol() == Some(Self::CURRENT_ALPN) {
+            Self::Current
+        } else {
+            Self::Original
+        }
+    }
+}
+
 impl Form {
     /// Every form, the best first.
     const ALL: [Self; 4] = [Self::Native, Self::Http2, Self::Http1, Self::Opaque];
 
-    fn alpn(self) -> &'static [u8] {
+    /// Returns the ALPN identifiers, the best first.
+    fn alpn(self) -> &'static [&'static [u8]] {
         match self {
-            Self::Native => b"maille/1",
-            Self::Http2 => b"h2",
-            Self::Http1 => b"http/1.1",
-            Self::Opaque => b"maille-tcp",
+            Self::Native => &[Revision::CURRENT_ALPN, b"maille/1"],
+            Self::Http2 => &[b"h2"],
+            Self::Http1 => &[b"http/1.1"],
+            Self::Opaque => &[b"maille-tcp"],
         }
+    }
+
+    fn offer(self) -> impl Iterator<Item = Vec<u8>> {
+        self.alpn().iter().map(|name| name.to_vec())
     }
 
     fn of(state: &CommonState) -> Option<Self> {
         let agreed = state.alpn_protocol()?;
-        Self::ALL.into_iter().find(|form| form.alpn() == agreed)
+        Self::ALL
+            .into_iter()
+            .find(|form| form.alpn().contains(&agreed))
     }
 }
 
@@ -132,7 +162,7 @@ impl Mesh {
             .map_err(TlsError::Certificate)?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(certificate.clone());
-        server.alpn_protocols = Form::ALL.map(|form| form.alpn().to_vec()).into();
+        server.alpn_protocols = Form::ALL.into_iter().flat_map(Form::offer).collect();
         server.ticketer = ticketer()?;
         Ok(Self {
             identity,
@@ -164,7 +194,7 @@ impl Mesh {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(self.certificate.clone());
-        client.alpn_protocols = vec![form.alpn().to_vec()];
+        client.alpn_protocols = form.offer().collect();
         client.resumption = Resumption::in_memory_sessions(SESSIONS);
         Ok(Arc::new(client))
     }
@@ -266,6 +296,35 @@ pub async fn connect(
     }
     checked(state, socket, deny)?;
     Ok(tls)
+}
+
+/// Waits for the first bytes of a server that sends first. In TLS 1.3, a client completes its
+/// handshake before the server has verified it, and learns of a rejection only when it reads.
+pub async fn confirm(
+    tls: &mut tokio_rustls::client::TlsStream<Socket>,
+    limit: Duration,
+) -> Result<(), TlsError> {
+    if within(limit, tls.fill_buf()).await?.is_empty() {
+        return Err(TlsError::Handshake("the peer closed the connection".into()));
+    }
+    Ok(())
+}
+
+/// Returns whether a read failed because the server rejected this workload's certificate.
+pub fn is_rejection(error: &std::io::Error) -> bool {
+    use rustls::AlertDescription as Alert;
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(
+        cause,
+        Some(rustls::Error::AlertReceived(
+            Alert::AccessDenied
+                | Alert::BadCertificate
+                | Alert::CertificateExpired
+                | Alert::CertificateRevoked
+                | Alert::CertificateUnknown
+                | Alert::UnknownCA
+        ))
+    )
 }
 
 /// Whether the session was resumed.

@@ -1,28 +1,42 @@
-//! `maille/1`: few HTTP/2 connections between proxies carry everything. Also the plain HTTP/2 that applications speak.
+//! `maille/1`, the HTTP/2 profile between sidecars, and the plain HTTP/2 of applications.
 //!
-//! Every stream carries `maille-port`, the target port, and `maille-form`, what it stands for: `h2` (an HTTP/2 exchange as it
-//! is), `http/1.0` (an HTTP/1.0 exchange), nothing (an HTTP/1.1 exchange) or `tcp` (a CONNECT stream of opaque bytes).
-//! An HTTP/1 upgrade is an extended CONNECT (RFC 8441) whose `:protocol` is the `Upgrade` header; its method stands in
-//! `maille-method` where it is not GET, and a 101 comes back as 200 with `maille-upgrade`. [`UNSEEN`] is a reason of its own.
+//! Every stream carries `maille-port`, the target port, and `maille-form`: `h2` for an HTTP/2
+//! exchange, `http/1.0`, nothing for HTTP/1.1, or `tcp` for a CONNECT stream of opaque bytes. An
+//! HTTP/1 upgrade is an extended CONNECT (RFC 8441) whose `:protocol` is the `Upgrade` header. Its
+//! method is in `maille-method` unless it is GET, and a 101 returns as 200 with `maille-upgrade`.
+//! [`UNSEEN`] is an additional error code.
+//!
+//! If both sidecars negotiate `maille/1.1` ([`crate::tls::Revision`]), then also:
+//!
+//! - Heads and trailers carry the fields of [`crate::http1::Verbatim`].
+//! - [`LENGTH`] and [`CLIENT`] may appear.
+//! - A head may exceed 80 KiB and 512 fields.
+//! - A PING stands for a keepalive ping of the client application.
 
 mod connection;
+mod driver;
+mod keepalive;
+mod liveness;
 mod peer;
-mod secured;
 mod receive;
+mod secured;
 mod send;
+mod sender;
 mod server;
 mod tunnel;
 mod unread;
 
 pub use connection::{Connection, Server, StreamLease};
+pub use keepalive::{ClientPings, PingScanner};
 pub use peer::{DialError, Peer};
 pub use receive::Receive;
 pub use secured::Secured;
 pub use send::{Send, SendError};
 pub use server::{Client, Stream, serve};
-pub use tunnel::{Tunnel, TunnelReceive, TunnelSend};
+pub use tunnel::Tunnel;
 pub use unread::Unread;
 
+use crate::config::HttpLimits;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 
@@ -36,6 +50,10 @@ pub const FORM: HeaderName = HeaderName::from_static("maille-form");
 pub const METHOD: HeaderName = HeaderName::from_static("maille-method");
 /// The protocol that a 101 agreed to.
 pub const UPGRADE: HeaderName = HeaderName::from_static("maille-upgrade");
+/// The `Content-Length` of a message on an upgrade's stream, where HTTP/2 would enforce it.
+pub const LENGTH: HeaderName = HeaderName::from_static("maille-length");
+/// The IP address from which the client connected to its sidecar. The peer cannot verify it.
+pub const CLIENT: HeaderName = HeaderName::from_static("maille-client");
 /// `maille-form` of opaque bytes.
 pub const TCP: HeaderValue = HeaderValue::from_static("tcp");
 /// `maille-form` of HTTP/2.
@@ -59,9 +77,9 @@ pub fn forget_own(headers: &mut HeaderMap) {
 /// Streams on one connection; past it another is opened. One connection's TLS and framing are one task's work, so more
 /// streams on it would wait for each other, and fewer would cost handshakes.
 const STREAMS: u32 = 256;
-/// The same for programs, which have a connection for each server and wait where it takes no more: as many as there could be
-/// connections. Sidecars open another one first.
-const CALLS: u32 = 64 * 1024;
+/// The limit that a sidecar advertises to another. It leaves room for streams that the client has
+/// finished and the server has not.
+const PEER_STREAMS: u32 = 4 * STREAMS;
 /// What may be under way to one stream: enough for 1 GB/s at 1 ms.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 /// The same on a connection on which much lies unread: a slow reader then costs little, and a fast one still gets 128 MB/s at 1 ms.
@@ -72,15 +90,6 @@ const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 const UNREAD: u32 = 16 * 1024 * 1024;
 /// Of one DATA frame: four TLS records, so that bulk takes few frames and others still get between.
 const FRAME: u32 = 64 * 1024;
-/// Of the head of one HTTP/1 message, as large as what HTTP/1 servers take. A larger one must not get onto a connection that
-/// others share: far beyond its limit HTTP/2 ends the connection, not the stream.
-pub const HEAD: usize = 64 * 1024;
-/// Of all headers of one HTTP/2 message. It has room for every HTTP/1 head, 32 bytes more for each header (RFC 9113 §6.5.2),
-/// and what the proxies add.
-const HEADERS: u32 = 80 * 1024;
-/// Headers of one HTTP/2 request. On the wire each may be a single byte, and takes a hundred as long as it is kept: here, and by the connection to the
-/// application that carries it. Browsers send up to 180 cookies one by one.
-const FIELDS: usize = 512;
 /// Streams that were given up before anybody had looked at them: after a stall all come at once whose callers have stopped waiting.
 const GIVEN_UP: usize = 4 * STREAMS as usize;
 /// What frames of less than 256 bytes may take beside their content while they lie unread: 130,000 of them. A tunnel of small
@@ -88,11 +97,26 @@ const GIVEN_UP: usize = 4 * STREAMS as usize;
 const SMALL_FRAMES: usize = 32 * 1024 * 1024;
 /// What a stream may keep that its window does not yet take.
 const SEND_BUFFER: usize = 256 * 1024;
-/// How often a connection is asked whether the sidecar at its other end lives.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the answer may take, and that of its kernel to whatever is sent: so long a request waits for a sidecar whose host is gone.
-const PING_LIMIT: Duration = Duration::from_secs(5);
-/// How long others may leave unanswered what was sent to them. Their kernel answers, also for one that pauses.
-const UNANSWERED: Duration = Duration::from_secs(30);
 /// A connection without streams is closed after this: a little longer than clients keep their own.
 const IDLE: Duration = Duration::from_secs(90);
+/// The size that HTTP/2 adds to each field of a header list (RFC 9113 §6.5.2).
+const FIELD_OVERHEAD: usize = 32;
+
+/// Returns `SETTINGS_MAX_HEADER_LIST_SIZE`. It is above the configured limits, so that the proxy
+/// rejects a request itself and can give the reason. Far beyond this size `h2` closes the whole
+/// connection, so between sidecars it allows for a peer with other limits, for the fields that
+/// sidecars add, and for Huffman coding, which can inflate a value 3.5 times.
+fn max_header_list_size(limits: &HttpLimits, is_sidecar: bool) -> u32 {
+    let fields = limits.max_headers * FIELD_OVERHEAD as u32;
+    if is_sidecar {
+        let default = HttpLimits::default().max_header_bytes;
+        4 * limits.max_header_bytes.max(default) + fields
+    } else {
+        2 * limits.max_header_bytes + fields
+    }
+}
+
+/// Returns whether a sidecar of the first release accepts a header list with this much content.
+pub fn fits_original_revision(content: usize, fields: usize) -> bool {
+    content + fields * FIELD_OVERHEAD <= 80 * 1024
+}

@@ -5,6 +5,7 @@ use super::member::Member;
 use crate::access_log::AccessLog;
 use crate::config::{Bind, Config, Egress};
 use crate::drain::Drain;
+use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
 use crate::inbound::{self, Arrivals, Inbound};
 use crate::metrics::Metrics;
@@ -251,13 +252,17 @@ impl DataPath {
         drain: &Drain,
         gate: Option<(Arc<Gate>, usize)>,
     ) -> (Arc<Inbound>, Arc<Outbound>) {
-        let shared = Shared {
+        let limits = self.config.http;
+        let shared = || Shared {
             directory: workload.directory.clone(),
             mesh: workload.mesh.clone(),
             metrics: workload.metrics.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
             drain: drain.clone(),
+            limits,
+            // Not shared between the directions: inbound requests wait for outbound ones.
+            slots: SharedSlots::new(&limits),
         };
         let ports = workload.config.workload.ports.iter();
         let inbound = inbound::Settings {
@@ -265,6 +270,7 @@ impl DataPath {
             addresses: workload.config.workload.addresses.clone(),
             own: self.own(),
             several: gate.is_some(),
+            client_address: self.config.client_address.clone(),
             refused: workload.refused.clone(),
         };
         let locality = &workload.config.workload.locality;
@@ -283,8 +289,8 @@ impl DataPath {
             refused: workload.refused.clone(),
         };
         (
-            Inbound::new(shared.clone(), inbound),
-            Outbound::new(shared, outbound),
+            Inbound::new(shared(), inbound),
+            Outbound::new(shared(), outbound),
         )
     }
 

@@ -115,8 +115,8 @@ VmFlags: rd ex mr mw me de
         assert_eq!(found, [constants, code]);
     }
 
-    /// Constants of the program. Whoever touches what lies beside them does not bring their middle back.
-    static COLD: [u8; 256 * 1024] = [7; 256 * 1024];
+    /// So large that touching its neighbours does not map its middle, even with 2 MiB folios.
+    static COLD: [u8; 5 << 20] = [7; 5 << 20];
 
     /// By `proc_pid_pagemap(5)`: 64 bits a page, of which the highest says it.
     fn is_mapped(byte: &u8) -> bool {

@@ -100,6 +100,18 @@ impl<'a> Fields<'a> {
         self.parse(self.at(name), value)
     }
 
+    /// The same for a setting that can be `off`, which YAML 1.1 reads as a boolean.
+    pub(super) fn text_or_off<T>(&mut self, name: &'static str) -> Option<T>
+    where
+        T: FromStr,
+        T::Err: Display,
+    {
+        if let Some(value @ Value::Bool(false)) = self.map.get_mut(name) {
+            *value = "off".into();
+        }
+        self.text(name)
+    }
+
     /// A list of texts, or one text alone. `None` where the field is absent.
     pub(super) fn texts<T>(&mut self, name: &'static str) -> Option<Vec<T>>
     where

@@ -1,6 +1,7 @@
 //! What the configuration accepts, what it says about the rest, and what it prints.
 #![allow(clippy::unwrap_used)]
 
+use super::{ClientAddress, ForwardedFor};
 use super::{Config, Hosted};
 
 mod pods;
@@ -120,7 +121,7 @@ colour: red
             "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
             "workers: 0: must be an integer from 1 to 64",
             "drainTimeout: \"fast\": must be a duration such as 500ms, 5s, 2m or 1h",
-            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
+            "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, http, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
         ],
     );
 }
@@ -288,4 +289,30 @@ fn what_is_not_a_mapping_is_refused() {
 fn a_key_that_stands_twice_is_refused() {
     let refused = "workers: 1\nworkers: 2".parse::<Config>().unwrap_err();
     assert!(refused.to_string().contains("duplicate"), "{refused}");
+}
+
+#[test]
+fn the_settings_of_the_data_path_are_read_and_checked() {
+    let base = "controllers: [c1:4700]\nworkload: {namespace: shop, name: web}\n";
+    let settings = "http: {maxHeaders: 200}\nclientAddress: {forwardedFor: off, preservePorts: [3306], proxyProtocolPorts: 25}";
+    let config: Config = format!("{base}{settings}").parse().unwrap();
+    assert_eq!(config.http.max_headers, 200);
+    let expected = ClientAddress {
+        forwarded_for: ForwardedFor::Off,
+        preserve_ports: [3306].into(),
+        proxy_protocol_ports: [25].into(),
+    };
+    assert_eq!(config.client_address, expected);
+    let printed: Config = config.resolved().parse().unwrap();
+    assert_eq!(printed.client_address, expected);
+    check(
+        &format!(
+            "{base}http: {{maxHeaderBytes: 1}}\nclientAddress: {{forwardedFor: set, preservePorts: [0]}}"
+        ),
+        &[
+            "http.maxHeaderBytes: 1: must be an integer from 8192 to 4194304",
+            "clientAddress.preservePorts[0]: \"0\": must be a port from 1 to 65535",
+            "clientAddress.forwardedFor: \"set\": must be add, append or off",
+        ],
+    );
 }

@@ -21,7 +21,7 @@ const CLIENT_COOKIE: u16 = 8;
 
 /// A question that can be answered.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(crate) struct Question {
     message: Message,
     name: Name,
     kind: RecordType,
@@ -29,7 +29,7 @@ pub(super) struct Question {
 
 /// Where the answer is to be found.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(crate) enum Target {
     /// `<service>.<namespace>` of the mesh.
     Service(String),
     /// The mesh's zone itself or a namespace: the name exists and holds nothing.
@@ -54,7 +54,7 @@ pub(super) enum Known<'a> {
 }
 
 /// Reads a packet. The error is the answer to give, if one can be given at all.
-pub(super) fn read(packet: &[u8]) -> Result<Question, Option<Vec<u8>>> {
+pub(crate) fn read(packet: &[u8]) -> Result<Question, Option<Vec<u8>>> {
     let whole = Message::from_vec(packet).ok();
     let Some(message) = whole.or_else(|| beginning(packet)) else {
         return Err(unreadable(packet));
@@ -112,7 +112,7 @@ fn error(request: &Message, code: ResponseCode) -> Option<Vec<u8>> {
 
 impl Question {
     /// Where the answer is to be found.
-    pub(super) fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         if self.kind == RecordType::PTR
             && let Ok(net) = self.name.parse_arpa_name()
             && net.prefix_len() == net.max_prefix_len()

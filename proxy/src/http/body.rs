@@ -1,42 +1,33 @@
 //! One body type for everything that is carried, so that nothing is boxed on the way.
 
-use super::application::CheckIn;
 use super::copy::Copied;
 use super::failure::Failure;
+use super::h1::{Incoming, ReadError};
+use super::headers::{FORWARDED_FOR, forget_caller};
 use super::replay::Replay;
-use super::upgrade::UpgradedRead;
 use super::watch::{Watch, size};
-use crate::supervise::Tasks;
+use crate::http1::FIELD_NAMES;
 use crate::wire::{Receive, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::HeaderMap;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
 use prometheus_client::metrics::counter::Counter;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::sync::mpsc;
-
-/// How long the rest of a body is read that nobody wants. If its connection ended at once, a client that sends all before it listens would see that
-/// break off, and no answer.
-const UNWANTED: Duration = Duration::from_secs(5);
+use tokio::sync::{mpsc, oneshot};
 
 /// Why a body ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// On an HTTP/1 connection.
     #[error("the HTTP/1 message was interrupted")]
-    Http1(#[from] hyper::Error),
+    Http1(#[from] ReadError),
     /// On an HTTP/2 stream.
     #[error("the HTTP/2 stream was interrupted")]
     Http2(#[from] h2::Error),
-    /// On an upgraded connection.
-    #[error("the upgraded connection was interrupted")]
-    Upgraded(#[from] std::io::Error),
     /// The request is being sent again, from its beginning.
     #[error("the request is being retried")]
     SentAnew,
@@ -69,6 +60,8 @@ pub struct Body {
     source: Source,
     /// Whether it ends with a status where it breaks off.
     grpc: bool,
+    strips_field_names: bool,
+    strips_forged_trailers: bool,
     watch: Option<Box<Watch>>,
     /// Where its bytes are counted.
     counted: Option<Counter>,
@@ -78,32 +71,21 @@ pub struct Body {
 enum Source {
     Empty,
     Full(Bytes),
-    Http1 {
-        incoming: Incoming,
-        after: After,
-        ended: bool,
-    },
+    Http1(Incoming),
     Http2 {
         receive: Receive,
         /// The count of the stream, where this proxy opened it.
         _lease: Option<StreamLease>,
+        /// Cancels the rest of the request, which would keep an abandoned stream open.
+        upload: Option<oneshot::Sender<()>>,
     },
-    Upgraded(UpgradedRead),
+    /// The bytes after an upgrade. There are none if the sender is dropped.
+    Deferred(oneshot::Receiver<Body>),
     Replay(Replay),
     Copied(Box<Copied>),
     /// All of it is there.
     Copy(mpsc::UnboundedReceiver<Frame<Bytes>>),
     Begun(Box<Begun>),
-}
-
-/// What is done once an HTTP/1 body is dropped.
-#[derive(Debug)]
-enum After {
-    Nothing,
-    /// All of it was read: the connection that it came on is used again.
-    CheckIn(Box<CheckIn>),
-    /// Not all of it was: the rest is read.
-    Swallow(Arc<Tasks>),
 }
 
 /// A body of which something has come.
@@ -130,54 +112,40 @@ impl Body {
 
     /// What comes on an HTTP/2 stream.
     pub fn http2(stream: Receive) -> Self {
-        Self::of_stream(stream, None)
+        Self::of_stream(stream, None, None)
     }
 
     /// What comes on a stream that this proxy opened.
-    pub(super) fn http2_of(stream: Receive, lease: StreamLease) -> Self {
-        Self::of_stream(stream, Some(lease))
+    pub(super) fn http2_of(
+        stream: Receive,
+        lease: StreamLease,
+        upload: Option<oneshot::Sender<()>>,
+    ) -> Self {
+        Self::of_stream(stream, Some(lease), upload)
     }
 
-    fn of_stream(receive: Receive, lease: Option<StreamLease>) -> Self {
+    fn of_stream(
+        receive: Receive,
+        lease: Option<StreamLease>,
+        upload: Option<oneshot::Sender<()>>,
+    ) -> Self {
         if receive.is_end_stream() {
             return Self::empty();
         }
         Source::Http2 {
             receive,
             _lease: lease,
+            upload,
         }
         .into()
     }
 
-    /// What comes on an HTTP/1 connection that a client opened. With `tasks` the rest is read where nobody wants it.
-    pub(super) fn http1(incoming: Incoming, tasks: Option<&Arc<Tasks>>) -> Self {
-        if http_body::Body::is_end_stream(&incoming) {
-            return Self::empty();
-        }
-        Source::Http1 {
-            incoming,
-            after: tasks.map_or(After::Nothing, |tasks| After::Swallow(tasks.clone())),
-            ended: false,
-        }
-        .into()
+    pub(super) fn http1(incoming: Incoming) -> Self {
+        Source::Http1(incoming).into()
     }
 
-    /// What comes on an HTTP/1 connection that this proxy opened and keeps.
-    pub(super) fn http1_of(incoming: Incoming, connection: CheckIn) -> Self {
-        if http_body::Body::is_end_stream(&incoming) {
-            connection.done();
-            return Self::empty();
-        }
-        Source::Http1 {
-            incoming,
-            after: After::CheckIn(Box::new(connection)),
-            ended: false,
-        }
-        .into()
-    }
-
-    pub(super) fn upgraded(read: UpgradedRead) -> Self {
-        Source::Upgraded(read).into()
+    pub(super) fn deferred(body: oneshot::Receiver<Body>) -> Self {
+        Source::Deferred(body).into()
     }
 
     pub(super) fn replay(replay: Replay) -> Self {
@@ -224,6 +192,26 @@ impl Body {
         self
     }
 
+    /// Removes [`FIELD_NAMES`] from the trailers, for a recipient that does not understand it.
+    pub(super) fn strip_field_names(&mut self) {
+        self.strips_field_names = true;
+    }
+
+    /// Removes the trailers that claim who the client is. Some servers merge trailers into headers.
+    pub(super) fn strip_forged_trailers(&mut self) {
+        self.strips_forged_trailers = true;
+    }
+
+    fn filter_trailers(&self, trailers: &mut HeaderMap) {
+        if self.strips_field_names {
+            trailers.remove(FIELD_NAMES);
+        }
+        if self.strips_forged_trailers {
+            forget_caller(trailers);
+            trailers.remove(FORWARDED_FOR);
+        }
+    }
+
     /// Watched over by `watch` until its end.
     pub fn watched(mut self, watch: Watch) -> Self {
         self.watch = Some(Box::new(watch));
@@ -245,20 +233,20 @@ impl Body {
                 Source::Full(bytes) => Some(Ok(Frame::data(bytes))),
                 _ => None,
             },
-            Source::Http1 {
-                incoming, ended, ..
-            } => {
-                let frame = ready!(Pin::new(incoming).poll_frame(context));
-                *ended = frame.is_none();
+            Source::Http1(incoming) => {
+                let frame = ready!(incoming.poll_frame(context));
                 frame.map(|frame| frame.map_err(BodyError::Http1))
             }
             Source::Http2 { receive, .. } => {
                 let frame = ready!(Pin::new(receive).poll_frame(context));
                 frame.map(|frame| frame.map_err(BodyError::Http2))
             }
-            Source::Upgraded(read) => {
-                let bytes = ready!(read.poll_bytes(context)).transpose();
-                bytes.map(|bytes| bytes.map(Frame::data).map_err(BodyError::Upgraded))
+            Source::Deferred(body) => {
+                let body = ready!(body.poll_unpin(context));
+                self.source = body.map_or(Source::Empty, |mut body| {
+                    std::mem::replace(&mut body.source, Source::Empty)
+                });
+                ready!(self.poll_source(context))
             }
             Source::Replay(replay) => ready!(replay.poll_frame(context)),
             Source::Copied(copied) => ready!(copied.poll_frame(context)),
@@ -276,6 +264,8 @@ impl From<Source> for Body {
         Self {
             source,
             grpc: false,
+            strips_field_names: false,
+            strips_forged_trailers: false,
             watch: None,
             counted: None,
         }
@@ -291,10 +281,13 @@ impl http_body::Body for Body {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let watch = self.watch.as_mut();
-        let frame = match watch.is_some_and(|watch| watch.poll_deadline(context)) {
+        let mut frame = match watch.is_some_and(|watch| watch.poll_deadline(context)) {
             true => Some(Err(BodyError::TimedOut)),
             false => ready!(self.poll_source(context)),
         };
+        if let Some(trailers) = frame.iter_mut().flatten().find_map(Frame::trailers_mut) {
+            self.filter_trailers(trailers);
+        }
         if let Some(watch) = &mut self.watch {
             watch.saw(frame.as_ref());
         }
@@ -319,11 +312,9 @@ impl http_body::Body for Body {
         match &self.source {
             Source::Empty => true,
             Source::Full(bytes) => bytes.is_empty(),
-            Source::Http1 {
-                incoming, ended, ..
-            } => *ended || incoming.is_end_stream(),
+            Source::Http1(incoming) => incoming.is_end_stream(),
             Source::Http2 { receive, .. } => receive.is_end_stream(),
-            Source::Upgraded(_) => false,
+            Source::Deferred(_) => false,
             Source::Replay(replay) => replay.is_end_stream(),
             Source::Copied(copied) => copied.is_end_stream(),
             Source::Copy(frames) => frames.is_empty(),
@@ -335,10 +326,10 @@ impl http_body::Body for Body {
         match &self.source {
             Source::Empty => SizeHint::with_exact(0),
             Source::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Http1 { incoming, .. } => incoming.size_hint(),
+            Source::Http1(incoming) => incoming.size_hint(),
             Source::Http2 { receive, .. } => receive.size_hint(),
             Source::Copied(copied) => copied.size_hint(),
-            Source::Upgraded(_) | Source::Replay(_) | Source::Copy(_) | Source::Begun(_) => {
+            Source::Deferred(_) | Source::Replay(_) | Source::Copy(_) | Source::Begun(_) => {
                 SizeHint::default()
             }
         }
@@ -354,25 +345,13 @@ impl Drop for Body {
         {
             watch.unfinished();
         }
-        let Source::Http1 {
-            incoming,
-            after,
-            ended,
-        } = std::mem::replace(&mut self.source, Source::Empty)
-        else {
-            return;
-        };
-        let whole = ended || http_body::Body::is_end_stream(&incoming);
-        match after {
-            After::CheckIn(connection) if whole => connection.done(),
-            After::Swallow(tasks) if !whole => tasks.spawn(swallow(incoming)),
-            _ => {}
+        if let Source::Http2 {
+            receive, upload, ..
+        } = &mut self.source
+            && let Some(upload) = upload.take().filter(|_| !receive.is_end_stream())
+        {
+            // An error means that the request is complete.
+            upload.send(()).ok();
         }
     }
-}
-
-async fn swallow(mut incoming: Incoming) {
-    let reading = async { while let Some(Ok(_)) = incoming.frame().await {} };
-    // What is longer is cut off.
-    tokio::time::timeout(UNWANTED, reading).await.ok();
 }

@@ -2,6 +2,7 @@
 
 use super::body::Body;
 use super::headers::is_grpc;
+use crate::http1::SyntaxError;
 use crate::wire;
 use bytes::Bytes;
 use h2::Reason;
@@ -20,6 +21,8 @@ pub enum Failure {
     NoRoute,
     /// The route leads to a service that does not exist.
     NoBackend,
+    /// The route's rule is unsupported, or none of its backends is usable.
+    InvalidRoute(StatusCode),
     /// The service has no endpoint.
     NoEndpoint,
     /// The destination is no longer known.
@@ -38,10 +41,18 @@ pub enum Failure {
     Timeout,
     /// A limit of the service.
     Overloaded,
+    /// A limit that protects the sidecar's memory.
+    OutOfCapacity,
     /// The policy of this workload.
     Denied,
     /// A request that no hop can carry.
     BadRequest,
+    /// The request's head exceeds the configured limits.
+    HeadersTooLarge,
+    /// The request's target is longer than a URI can be.
+    UriTooLong,
+    /// The server's response is invalid, or its head exceeds the configured limits.
+    BadResponse,
     /// Bytes that are not HTTP, at a port that is.
     NotHttp,
 }
@@ -76,7 +87,7 @@ impl Asked {
 /// A request without a response.
 #[derive(Debug)]
 pub enum Unserved {
-    /// It never left, or may be sent twice, so it can go elsewhere.
+    /// It was not sent, so it can go elsewhere.
     Unsent(Box<Request<Body>>, Failure),
     /// It may have been looked at.
     Failed(Failure),
@@ -97,12 +108,40 @@ impl From<Failure> for Unserved {
     }
 }
 
+impl From<SyntaxError> for Failure {
+    /// Classifies an invalid request.
+    fn from(error: SyntaxError) -> Self {
+        match error {
+            SyntaxError::TooLarge => Self::HeadersTooLarge,
+            SyntaxError::TargetTooLong => Self::UriTooLong,
+            _ => Self::BadRequest,
+        }
+    }
+}
+
 impl Failure {
     /// Its name, and what it tells a person.
     fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::NoRoute => ("no_route", "no route matches this request"),
             Self::NoBackend => ("no_backend", "the route's backend service does not exist"),
+            Self::InvalidRoute(_) => (
+                "invalid_route",
+                "the route's rule is invalid or has no usable backend; see the route's status",
+            ),
+            Self::OutOfCapacity => (
+                "overloaded",
+                "the sidecar has too many waiting requests, or too many with large headers",
+            ),
+            Self::HeadersTooLarge => (
+                "headers_too_large",
+                "the request headers exceed the sidecar's http.maxHeaderBytes or http.maxHeaders",
+            ),
+            Self::UriTooLong => ("uri_too_long", "the request target is too long"),
+            Self::BadResponse => (
+                "bad_response",
+                "the server's response is invalid, or its headers exceed the sidecar's limits",
+            ),
             Self::NoEndpoint => ("no_endpoint", "the service has no endpoints"),
             Self::NoDestination => (
                 "no_destination",
@@ -139,7 +178,11 @@ impl Failure {
             // By Gateway API: 500 for a request, UNAVAILABLE for a call.
             Self::NoBackend => (StatusCode::INTERNAL_SERVER_ERROR, 14),
             Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, 4),
-            Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, 8),
+            Self::InvalidRoute(status) => (status, 14),
+            Self::Overloaded | Self::OutOfCapacity => (StatusCode::SERVICE_UNAVAILABLE, 8),
+            Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
+            Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
+            Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied => (StatusCode::FORBIDDEN, 7),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
             Self::NoEndpoint
@@ -175,8 +218,8 @@ impl Failure {
         }
     }
 
-    /// Whether a request that ended so may go to another endpoint, whatever `retries` says. Without a connection it ends where a kept one
-    /// had closed and there was no new one: it had not left, or may be sent twice (RFC 9110 §9.2.2).
+    /// Returns whether the request was provably not processed. It can then go to another endpoint,
+    /// whatever the retry policy says.
     pub fn may_be_sent_again(self) -> bool {
         matches!(
             self,
@@ -188,7 +231,13 @@ impl Failure {
     pub fn of_endpoint(self) -> bool {
         matches!(
             self,
-            Self::Connect | Self::Tls | Self::Refused | Self::Unseen | Self::Reset | Self::Timeout
+            Self::Connect
+                | Self::Tls
+                | Self::Refused
+                | Self::Unseen
+                | Self::Reset
+                | Self::Timeout
+                | Self::BadResponse
         )
     }
 

@@ -1,13 +1,16 @@
 //! Headers: what belongs to one hop only, what is forged, what a route changes.
 
+use crate::http1::tokens;
 use crate::snapshot::HeaderChanges;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 /// Who the client is, as its verified certificate says (Envoy's XFCC).
 pub const FORWARDED_CLIENT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
+/// The addresses of the client and of the proxies between.
+pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
@@ -45,7 +48,6 @@ pub fn forget_caller(headers: &mut HeaderMap) {
     for name in forged {
         headers.remove(name);
     }
-    // An HTTP/1 server is sent no trailer that was not announced.
     if named_by(headers, TRAILER).any(|name| names_caller(&name)) {
         headers.remove(TRAILER);
     }
@@ -88,16 +90,29 @@ fn forget_named(headers: &mut HeaderMap) {
 
 /// The headers whose names `list` holds.
 fn named_by(headers: &HeaderMap, list: HeaderName) -> impl Iterator<Item = HeaderName> {
-    listed(headers, list).filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
+    tokens(headers, list).filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
 }
 
-/// What a header lists, in one line or in several.
-pub(super) fn listed(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
-    let lines = headers.get_all(name).into_iter();
-    lines
-        .filter_map(|line| line.to_str().ok())
-        .flat_map(|line| line.split(','))
-        .map(str::trim)
+/// Joins the fields into which HTTP/2 may split a `Cookie` header (RFC 9113 §8.2.3).
+pub(super) fn join_cookies(headers: &mut HeaderMap) {
+    if headers.get_all(COOKIE).iter().nth(1).is_some() {
+        join(headers, COOKIE, b"; ");
+    }
+}
+
+/// Appends a client's address to `X-Forwarded-For`. The result is one line, because some servers
+/// read only the first.
+pub fn append_forwarded_for(headers: &mut HeaderMap, address: HeaderValue) {
+    if headers.append(FORWARDED_FOR, address) {
+        join(headers, FORWARDED_FOR, b", ");
+    }
+}
+
+fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
+    let values = headers.get_all(&name).iter().map(HeaderValue::as_bytes);
+    if let Ok(joined) = HeaderValue::from_bytes(&values.collect::<Vec<_>>().join(separator)) {
+        headers.insert(name, joined);
+    }
 }
 
 /// Applies a route's changes.

@@ -1,85 +1,70 @@
-//! `Expect: 100-continue` end to end: the body waits until the application wants it (RFC 9110 §10.1.1).
+//! Interim responses (1xx), such as `100 Continue` and `103 Early Hints` (RFC 9110 §15.2).
+//!
+//! The proxy generates none, and does not hold back a body for `Expect: 100-continue`. The client
+//! and the server negotiate that between themselves.
 
-use super::body::Body;
-use h2::client::ResponseFuture;
-use http::header::EXPECT;
+use super::headers::forget_hops;
+use futures_util::future::MaybeDone;
+use http::header::{CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
-use http::{HeaderMap, Request, Response, StatusCode};
-use std::future::{Future, poll_fn};
+use http::{HeaderMap, Response};
+use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::task::Poll;
-use std::time::Duration;
-use tokio::sync::Notify;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 
-/// How long a body waits for a server that says nothing: it may not know the expectation.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// The number of interim responses that may wait for the client. Further ones are dropped, which
+/// no client can tell from a server that sent fewer.
+const QUEUE: usize = 32;
 
-/// In a request's extensions: whom to tell that the application wants the body.
-#[derive(Debug, Clone)]
-pub struct Interim(Arc<Notify>);
+/// A request extension: the queue of interim responses for the client.
+#[derive(Debug, Clone, Default)]
+pub struct Interim(Arc<Mutex<VecDeque<Response<()>>>>);
+
+/// The next response to a request.
+#[derive(Debug)]
+pub(super) enum Next<T> {
+    Interim(Response<()>),
+    Final(T),
+}
 
 impl Interim {
-    /// Of a request that expects one.
-    pub fn wanted(parts: &mut Parts) -> Option<Self> {
-        expects(&parts.headers).then(|| {
-            let interim = Self(Arc::default());
-            parts.extensions.insert(interim.clone());
-            interim
-        })
-    }
-
-    /// Nobody expects one of this request any more.
+    /// Detaches a copy of a request from the client of the original.
     pub fn forget(parts: &mut Parts) {
         parts.headers.remove(EXPECT);
         parts.extensions.remove::<Self>();
     }
 
-    fn tell(&self) {
-        self.0.notify_one();
+    /// Queues a response. Call it only from the future that [`Self::poll_next`] polls.
+    pub(super) fn push(&self, mut response: Response<()>) {
+        forget_hops(response.headers_mut());
+        response.headers_mut().remove(CONTENT_LENGTH);
+        let mut queue = self.queue();
+        if queue.len() < QUEUE {
+            queue.push_back(response);
+        }
     }
 
-    /// Waits until the application wants the body.
-    pub(super) async fn told(&self) {
-        self.0.notified().await;
+    /// Polls `handling`, and returns the interim responses that it queues before its result.
+    pub(super) fn poll_next<F: Future>(
+        &self,
+        mut handling: Pin<&mut MaybeDone<F>>,
+        context: &mut Context<'_>,
+    ) -> Poll<Next<F::Output>> {
+        let _ = handling.as_mut().poll(context);
+        let interim = self.queue().pop_front().map(Next::Interim);
+        let next = interim.or_else(|| handling.take_output().map(Next::Final));
+        next.map_or(Poll::Pending, Poll::Ready)
+    }
+
+    fn queue(&self) -> MutexGuard<'_, VecDeque<Response<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-pub(super) fn expects(headers: &HeaderMap) -> bool {
+/// Returns whether the client waits for `100 Continue` before it sends the body.
+pub(super) fn expects_continue(headers: &HeaderMap) -> bool {
     headers
         .get(EXPECT)
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
-}
-
-/// Has an HTTP/1 application's 100 told to whoever waits for it.
-pub(super) fn listen(request: &mut Request<Body>) {
-    if let Some(interim) = request.extensions_mut().remove::<Interim>() {
-        hyper::ext::on_informational(request, move |response| {
-            if response.status() == StatusCode::CONTINUE {
-                interim.tell();
-            }
-        });
-    }
-}
-
-/// Waits for a stream's 100, and tells it. The final response, where that comes instead.
-pub(super) async fn go_ahead(
-    response: &mut ResponseFuture,
-    interim: Option<&Interim>,
-) -> Option<Result<Response<h2::RecvStream>, h2::Error>> {
-    let waiting = poll_fn(|context| {
-        while let Poll::Ready(Some(Ok(early))) = response.poll_informational(context) {
-            if early.status() == StatusCode::CONTINUE {
-                return Poll::Ready(None);
-            }
-        }
-        Pin::new(&mut *response).poll(context).map(Some)
-    });
-    let answered = tokio::time::timeout(PATIENCE, waiting)
-        .await
-        .unwrap_or(None);
-    if let Some(interim) = interim {
-        interim.tell();
-    }
-    answered
 }

@@ -1,7 +1,7 @@
 //! Logins that hold for a connection and not for one request (NTLM, Negotiate): what the proxy connects to the application for
 //! such a client must serve no other (RFC 4559 §6).
 
-use super::application::{Application, CheckIn};
+use super::pool::{Pool, Pooled};
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -9,10 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 /// The schemes by which a connection is logged in.
 const SCHEMES: [&str; 2] = ["NTLM", "Negotiate"];
 
+/// Connections, each with the pool that identifies its server.
+type Connections = Vec<(Arc<Pool>, Pooled)>;
+
 /// In a request's extensions: its client logs in, or has done so, on the connection that it came on. Keeps the applications'
 /// connections that are this client's alone, and ends them with its own.
 #[derive(Debug, Clone, Default)]
-pub struct Login(Arc<Mutex<Vec<CheckIn>>>);
+pub struct Login(Arc<Mutex<Connections>>);
 
 impl Login {
     /// Marks a request that came on a client's connection. `own` is empty until there is a login on that.
@@ -33,27 +36,31 @@ impl Login {
         marked.or_else(|| logs_in(request.headers()).then(Self::default))
     }
 
-    /// Whether there is a connection to `application`.
-    pub fn is_at(&self, application: &Application) -> bool {
-        self.kept().iter().any(|one| one.leads_to(application))
+    /// Returns whether the client has an open connection to the server of `pool`.
+    pub(super) fn has_connection(&self, pool: &Arc<Pool>) -> bool {
+        self.position(pool).1.is_some()
     }
 
-    /// The connection to `application`.
-    pub(super) fn take(&self, application: &Application) -> Option<CheckIn> {
+    /// Takes the client's connection to the server of `pool`.
+    pub(super) fn take(&self, pool: &Arc<Pool>) -> Option<Pooled> {
+        let (mut kept, position) = self.position(pool);
+        Some(kept.swap_remove(position?).1)
+    }
+
+    /// Keeps a connection for the client's next request.
+    pub(super) fn keep(&self, pool: Arc<Pool>, connection: Pooled) {
+        self.kept().push((pool, connection));
+    }
+
+    /// Also drops the closed connections, because endpoints come and go.
+    fn position(&self, pool: &Arc<Pool>) -> (MutexGuard<'_, Connections>, Option<usize>) {
         let mut kept = self.kept();
-        let place = kept.iter().position(|one| one.leads_to(application))?;
-        Some(kept.swap_remove(place))
+        kept.retain(|(_, (connection, _))| connection.is_usable());
+        let position = kept.iter().position(|(own, _)| Arc::ptr_eq(own, pool));
+        (kept, position)
     }
 
-    /// Keeps a connection for this client's next request.
-    pub(super) fn keep(&self, connection: CheckIn) {
-        let mut kept = self.kept();
-        // Endpoints come and go while a client's connection lasts.
-        kept.retain(CheckIn::is_open);
-        kept.push(connection);
-    }
-
-    fn kept(&self) -> MutexGuard<'_, Vec<CheckIn>> {
+    fn kept(&self) -> MutexGuard<'_, Connections> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,30 +1,22 @@
-//! HTTP over HTTP/2 streams: `maille/1` between proxies, and plain HTTP/2 with an application.
+//! Converts heads between the proxy's own form and HTTP/2: `maille/1` between sidecars, and plain
+//! HTTP/2 with everything else.
 
-use super::application::{DOUBTFUL, FromHttp2, repeatable};
-use super::body::Body;
-use super::failure::{Failure, Unserved};
-use super::interim::{self, Interim};
-use super::matching::is_target;
+use super::failure::Failure;
+use super::large_heads::content_size;
 use super::upgrade::Upgrade;
-use crate::supervise::Tasks;
-use crate::wire::{self, DialError, Peer, StreamLease};
-use bytes::Bytes;
-use h2::Reason;
-use h2::client::{ResponseFuture, SendRequest};
+use crate::http1::Verbatim;
+use crate::tls::Revision;
+use crate::wire::{self, ClientPings, Server};
 use h2::ext::Protocol;
 use http::header::{CONTENT_LENGTH, HOST, UPGRADE};
-use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
-use http_body::Body as _;
-use std::future::poll_fn;
-use std::sync::Arc;
-use std::time::Duration;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, request, response};
+use std::net::IpAddr;
 
-/// Connections that may turn out to be closing before one takes the request.
-const LEASES: usize = 4;
+/// The number of fields in a request that a sidecar of the first release accepts.
+const ORIGINAL_FIELDS: usize = 512;
 
-/// What a stream of `maille/1` stands for.
+/// What a stream of `maille/1` carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Opaque bytes.
@@ -33,243 +25,120 @@ pub enum Kind {
     Http,
 }
 
-/// What a stream's head says.
+/// The fields of `maille/1` in the head of a stream.
 #[derive(Debug)]
 pub struct Arrival {
     /// The target port.
     pub port: u16,
-    /// What it stands for.
+    /// What the stream carries.
     pub kind: Kind,
 }
 
-/// Sends a request on a stream to `peer`. `port` names the target of `maille/1`; without it the peer is an application.
-/// `queue` is asked before the request waits for a connection; what it gives is held meanwhile. An application may end a connection that has
-/// rested without a word: a request that may be sent twice then comes back with `Failure::Reset`.
-pub async fn exchange<Q>(
-    peer: &Arc<Peer>,
-    limit: Duration,
-    tasks: &Tasks,
+/// A request extension: the client sent it over HTTP/2, on a connection with these pings.
+#[derive(Debug, Clone)]
+pub(super) struct FromHttp2(pub(super) ClientPings);
+
+/// A request extension: the address from which the client connected to its sidecar.
+#[derive(Debug, Clone, Copy)]
+pub struct ClientIp(pub IpAddr);
+
+/// Converts a request for `server`. `port` is the target port if that is a sidecar.
+pub(super) fn depart(
+    request: &mut request::Parts,
+    server: Server,
     port: Option<&HeaderValue>,
-    request: Request<Body>,
-    queue: impl Fn() -> Result<Q, Failure>,
-) -> Result<Response<Body>, Unserved> {
-    // HTTP/2 has no form for it: the peer would break the stream off, and pass for broken itself.
-    if !is_target(request.uri(), request.method()) {
-        return Err(Failure::BadRequest.into());
+    upgrade: Option<&Upgrade>,
+) -> Result<(), Failure> {
+    let is_current = server == Server::Proxy(Revision::Current);
+    let (headers, extensions) = (&mut request.headers, &mut request.extensions);
+    wire::forget_own(headers);
+    if upgrade.is_some() {
+        hide_length(headers, is_current);
     }
-    let (lease, mut send) = match ready(peer, limit, queue).await {
-        Ok(ready) => ready,
-        Err(failure) => return Err(Unserved::Unsent(Box::new(request), failure)),
-    };
-    let doubtful = port.is_none()
-        && lease.rested() >= DOUBTFUL
-        && request.extensions().get::<Upgrade>().is_none();
-    let spare = doubtful.then(|| repeatable(&request)).flatten();
-    let spare = spare.map(Box::new);
-    let (mut parts, body) = request.into_parts();
-    let version = parts.version;
-    let upgrade = parts.extensions.remove::<Upgrade>();
-    let interim = parts.extensions.remove::<Interim>();
-    let expects = interim::expects(&parts.headers);
-    depart(&mut parts, port, upgrade.as_ref());
-    let empty = body.is_end_stream();
-    let sent = send.send_request(Request::from_parts(parts, ()), empty);
-    let (mut response, stream) = match sent {
-        Ok(sent) => sent,
-        Err(error) => return Err(unserved(&error, spare)),
-    };
-    let early = match expects && !empty {
-        true => interim::go_ahead(&mut response, interim.as_ref()).await,
-        false => None,
-    };
-    let answered = match early {
-        Some(answered) => answered,
-        None if empty => response.await,
-        None => {
-            let sending = wire::Send::new(stream, body, Reason::CANCEL);
-            with_body(response, sending, tasks).await
-        }
-    };
-    let answered = match answered {
-        Ok(answered) => answered,
-        Err(error) => return Err(unserved(&error, spare)),
-    };
-    Ok(finish(
-        answered,
-        lease,
-        version,
-        upgrade.as_ref(),
-        port.is_some(),
-    ))
-}
-
-/// Sends the body and waits for the response, whichever comes first. The body goes on after the response has begun, as
-/// gRPC's streams do.
-async fn with_body(
-    mut response: ResponseFuture,
-    mut sending: wire::Send<Body>,
-    tasks: &Tasks,
-) -> Result<Response<h2::RecvStream>, h2::Error> {
-    let sent = |sent: Result<(), wire::SendError>| {
-        if let Err(error) = sent {
-            tracing::debug!(%error, "cannot send the complete request body");
-        }
-    };
-    let answered = tokio::select! {
-        biased;
-        answered = &mut response => answered,
-        ended = &mut sending => {
-            sent(ended);
-            return response.await;
-        }
-    };
-    if !sending.done() {
-        tasks.spawn(async move { sent(sending.await) });
+    if !add_verbatim(headers, extensions.remove(), is_current) {
+        return Err(Failure::BadRequest);
     }
-    answered
-}
-
-/// A connection that takes one more stream.
-async fn ready<Q>(
-    peer: &Arc<Peer>,
-    limit: Duration,
-    queue: impl Fn() -> Result<Q, Failure>,
-) -> Result<(StreamLease, SendRequest<Bytes>), Failure> {
-    for _ in 0..LEASES {
-        let lease = match peer.ready() {
-            Some(lease) => lease,
-            None => {
-                let _held = queue()?;
-                peer.lease(limit)
-                    .await
-                    .map_err(|error| unreachable(&error))?
-            }
-        };
-        let mut send = lease.send();
-        if poll_fn(|context| send.poll_ready(context)).await.is_ok() {
-            return Ok((lease, send));
+    if is_current && let Some(ClientIp(address)) = extensions.remove() {
+        headers.extend(HeaderValue::try_from(address.to_string()).map(|it| (wire::CLIENT, it)));
+    }
+    if let Some(Upgrade(Some(protocol))) = upgrade {
+        let method = std::mem::replace(&mut request.method, Method::CONNECT);
+        if method != Method::GET {
+            headers.extend(HeaderValue::try_from(method.as_str()).map(|it| (wire::METHOD, it)));
         }
-        lease.close();
+        extensions.insert(Protocol::from(protocol.to_str().unwrap_or_default()));
     }
-    Err(Failure::Unseen)
-}
-
-/// As metrics and answers call it.
-pub(super) fn unreachable(error: &DialError) -> Failure {
-    match error {
-        DialError::Tls { .. } | DialError::NoCertificate => Failure::Tls,
-        // Another endpoint may have room.
-        DialError::Full => Failure::Refused,
-        DialError::Connect(_) | DialError::Http2 { .. } => {
-            tracing::debug!(%error, "cannot connect to the endpoint");
-            Failure::Connect
-        }
-    }
-}
-
-/// `spare` is the request once more, where it may be sent twice.
-fn unserved(error: &h2::Error, spare: Option<Box<Request<Body>>>) -> Unserved {
-    match spare {
-        Some(spare) if error.is_io() => Unserved::Unsent(spare, Failure::Reset),
-        _ => failed(error).into(),
-    }
-}
-
-fn failed(error: &h2::Error) -> Failure {
-    match error.reason() {
-        Some(Reason::REFUSED_STREAM) => Failure::Refused,
-        // Whoever ends a connection in order names the last stream that it has looked at; only later ones hear this (RFC 9113 §6.8).
-        Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unseen,
-        Some(reason) if u32::from(reason) == wire::UNSEEN => Failure::Unseen,
-        _ => {
-            tracing::debug!(%error, "request failed before the response");
-            Failure::Reset
-        }
-    }
-}
-
-/// Puts the head into the form of the wire.
-fn depart(parts: &mut Parts, port: Option<&HeaderValue>, upgrade: Option<&Upgrade>) {
-    wire::forget_own(&mut parts.headers);
     if let Some(port) = port {
-        parts.headers.insert(wire::PORT, port.clone());
-        match parts.version {
-            Version::HTTP_2 => drop(parts.headers.insert(wire::FORM, wire::HTTP_2)),
-            Version::HTTP_10 => drop(parts.headers.insert(wire::FORM, wire::HTTP_10)),
+        headers.insert(wire::PORT, port.clone());
+        match request.version {
+            Version::HTTP_2 => drop(headers.insert(wire::FORM, wire::HTTP_2)),
+            Version::HTTP_10 => drop(headers.insert(wire::FORM, wire::HTTP_10)),
             _ => {}
         }
     } else {
-        name_authority(parts);
+        name_authority(request);
     }
-    if upgrade.is_some() {
-        // Some clients announce an empty body (Go's, with a POST), and HTTP/2 would hold the bytes of the new protocol to that.
-        parts.headers.remove(CONTENT_LENGTH);
-    }
-    if let Some(Upgrade(Some(protocol))) = upgrade {
-        let method = std::mem::replace(&mut parts.method, Method::CONNECT);
-        if method != Method::GET
-            && let Ok(method) = HeaderValue::try_from(method.as_str())
-        {
-            parts.headers.insert(wire::METHOD, method);
+    if server == Server::Proxy(Revision::Original) {
+        let target = request
+            .uri
+            .path_and_query()
+            .map_or(0, |it| it.as_str().len());
+        if request.headers.len() > ORIGINAL_FIELDS || !fits_original(&request.headers, target) {
+            return Err(Failure::HeadersTooLarge);
         }
-        let protocol = protocol.to_str().unwrap_or_default();
-        parts.extensions.insert(Protocol::from(protocol));
     }
-    // h2 takes a target without an authority only from HTTP/1, whose `Host` stays a header on this wire.
-    parts.version = Version::HTTP_11;
+    // `h2` accepts a target without an authority only from HTTP/1, whose `Host` stays a header.
+    request.version = Version::HTTP_11;
+    Ok(())
+}
+
+/// Far beyond its limit, such a sidecar closes the connection that other requests share.
+fn fits_original(headers: &HeaderMap, target: usize) -> bool {
+    wire::fits_original_revision(content_size(headers) + target, headers.len())
+}
+
+/// Returns false if the body has a transfer coding that the recipient cannot learn of.
+fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_current: bool) -> bool {
+    match verbatim {
+        Some(verbatim) if is_current => verbatim.insert_into(headers),
+        Some(verbatim) => return !verbatim.has_transfer_coding(),
+        None => {}
+    }
+    true
+}
+
+/// Hides a `Content-Length` that does not describe the DATA frames of its stream.
+fn hide_length(headers: &mut HeaderMap, is_current: bool) {
+    let length = headers.remove(CONTENT_LENGTH).filter(|_| is_current);
+    headers.extend(length.map(|length| (wire::LENGTH, length)));
 }
 
 /// An HTTP/2 application expects `:authority` where HTTP/1 has `Host`.
-fn name_authority(parts: &mut Parts) {
-    if parts.uri.authority().is_some() {
+fn name_authority(request: &mut request::Parts) {
+    if request.uri.authority().is_some() {
         return;
     }
-    let host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
+    let host = request.headers.get(HOST).map(HeaderValue::as_bytes);
     let Some(authority) = host.and_then(|host| Authority::try_from(host).ok()) else {
         return;
     };
-    let mut uri = std::mem::take(&mut parts.uri).into_parts();
+    let mut uri = std::mem::take(&mut request.uri).into_parts();
     uri.scheme = Some(Scheme::HTTP);
     uri.authority = Some(authority);
     uri.path_and_query
         .get_or_insert_with(|| PathAndQuery::from_static("/"));
     if let Ok(uri) = Uri::from_parts(uri) {
-        parts.uri = uri;
-        parts.headers.remove(HOST);
+        request.uri = uri;
+        request.headers.remove(HOST);
     }
 }
 
-/// Restores the head. `native`: the answer came by `maille/1`.
-fn finish(
-    mut response: Response<h2::RecvStream>,
-    lease: StreamLease,
-    version: Version,
-    upgrade: Option<&Upgrade>,
-    native: bool,
-) -> Response<Body> {
-    *response.version_mut() = version;
-    if let Some(Upgrade(Some(asked))) = upgrade
-        && response.status() == StatusCode::OK
-    {
-        // A sidecar names what was agreed to; without that it is the 200 of an application that has declined. Any other server
-        // has no such answer (RFC 8441 §5).
-        let agreed = match native {
-            true => response.headers_mut().remove(wire::UPGRADE),
-            false => Some(asked.clone()),
-        };
-        if let Some(agreed) = agreed {
-            response.headers_mut().insert(UPGRADE, agreed);
-            *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        }
-    }
-    response.map(|stream| Body::http2_of(lease.receive(stream), lease))
-}
-
-/// Takes what the wire added from an accepted stream's head, and restores the head. None: it is not `maille/1`.
-pub fn arrive(parts: &mut Parts) -> Option<Arrival> {
-    let port = parts.headers.remove(wire::PORT)?;
+/// Restores a request that a sidecar has sent. Returns `None` if it is not valid `maille/1`.
+pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arrival> {
+    let (headers, extensions) = (&mut request.headers, &mut request.extensions);
+    let port = headers.remove(wire::PORT)?;
     let port = port.to_str().ok()?.parse().ok().filter(|port| *port > 0)?;
-    let form = parts.headers.remove(wire::FORM);
+    let form = headers.remove(wire::FORM);
     let (version, kind) = match form.as_ref().map(HeaderValue::as_bytes) {
         None => (Version::HTTP_11, Kind::Http),
         Some(b"http/1.0") => (Version::HTTP_10, Kind::Http),
@@ -278,31 +147,123 @@ pub fn arrive(parts: &mut Parts) -> Option<Arrival> {
         Some(_) => return None,
     };
     if version == Version::HTTP_2 {
-        parts.extensions.insert(FromHttp2);
+        extensions.insert(FromHttp2(pings));
+    } else if let Some(verbatim) = Verbatim::take_from(headers) {
+        extensions.insert(verbatim);
     }
-    parts.version = version;
-    restore_upgrade(parts)?;
+    if let Some(address) = headers.remove(wire::CLIENT) {
+        extensions.insert(ClientIp(address.to_str().ok()?.parse().ok()?));
+    }
+    // Any other length would announce a body that the stream does not carry.
+    if let Some(length) = headers.remove(wire::LENGTH).filter(|length| length == "0")
+        && request.method == Method::CONNECT
+    {
+        headers.insert(CONTENT_LENGTH, length);
+    }
+    request.version = version;
+    restore_upgrade(request)?;
     Some(Arrival { port, kind })
 }
 
-/// An extended CONNECT is an upgrade again, a plain one a CONNECT.
-pub(super) fn restore_upgrade(parts: &mut Parts) -> Option<()> {
-    let protocol = parts.extensions.remove::<Protocol>();
-    let method = parts.headers.remove(wire::METHOD);
+/// Turns an extended CONNECT into the upgrade that it stands for, and marks a plain CONNECT.
+pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
+    let protocol = request.extensions.remove::<Protocol>();
+    let method = request.headers.remove(wire::METHOD);
     if let Some(protocol) = protocol {
         let mut offered = protocol.as_str().split(',');
-        // In HTTP/2 of its own an application would take requests that nobody has judged. No sidecar passes such an offer on.
+        // An application that switched to h2c would receive requests that no policy has seen.
         if offered.any(|one| one.trim().eq_ignore_ascii_case("h2c")) {
             return None;
         }
         let protocol = HeaderValue::try_from(protocol.as_str()).ok()?;
-        parts.method = match method {
+        request.method = match method {
             None => Method::GET,
             Some(method) => Method::from_bytes(method.as_bytes()).ok()?,
         };
-        parts.extensions.insert(Upgrade(Some(protocol)));
-    } else if parts.method == Method::CONNECT {
-        parts.extensions.insert(Upgrade(None));
+        request.extensions.insert(Upgrade(Some(protocol)));
+    } else if request.method == Method::CONNECT {
+        request.extensions.insert(Upgrade(None));
     }
     Some(())
+}
+
+/// The client of a stream, as far as the form of its responses depends on it.
+#[derive(Debug, Clone, Copy)]
+pub struct Recipient {
+    /// `None` if it is not a sidecar.
+    revision: Option<Revision>,
+    /// Whether the stream is a CONNECT to HTTP/2, but a HEAD request to the application.
+    is_head_upgrade: bool,
+}
+
+impl Recipient {
+    pub(super) const APPLICATION: Self = Self {
+        revision: None,
+        is_head_upgrade: false,
+    };
+
+    /// Describes the sidecar that sent `request`, after [`arrive`].
+    pub fn sidecar(revision: Revision, request: &request::Parts) -> Self {
+        Self {
+            revision: Some(revision),
+            is_head_upgrade: request.method == Method::HEAD
+                && request.extensions.get::<Upgrade>().is_some(),
+        }
+    }
+
+    pub(super) fn understands_verbatim(self) -> bool {
+        self.revision == Some(Revision::Current)
+    }
+
+    /// Converts the head of an interim or a final response.
+    pub(super) fn prepare(self, response: &mut response::Parts) -> Result<(), Failure> {
+        let (headers, is_current) = (&mut response.headers, self.understands_verbatim());
+        // An application must not speak for its sidecar.
+        headers.remove(wire::UPGRADE);
+        headers.remove(wire::LENGTH);
+        Verbatim::take_from(headers);
+        if response.status == StatusCode::SWITCHING_PROTOCOLS {
+            response.status = StatusCode::OK;
+            let accepted = headers.remove(UPGRADE);
+            headers.extend(accepted.map(|accepted| (wire::UPGRADE, accepted)));
+        }
+        if self.is_head_upgrade {
+            hide_length(headers, is_current);
+        }
+        let is_too_large = self.revision == Some(Revision::Original) && !fits_original(headers, 0);
+        if is_too_large || !add_verbatim(headers, response.extensions.remove(), is_current) {
+            return Err(Failure::BadResponse);
+        }
+        response.version = Version::HTTP_2;
+        Ok(())
+    }
+}
+
+/// Restores an interim or a final response that `server` has sent.
+pub(super) fn restore_response(
+    response: &mut response::Parts,
+    server: Server,
+    upgrade: Option<&Upgrade>,
+) {
+    let headers = &mut response.headers;
+    if server == Server::Proxy(Revision::Current) {
+        if let Some(verbatim) = Verbatim::take_from(headers) {
+            response.extensions.insert(verbatim);
+        }
+        if let Some(length) = upgrade.and_then(|_| headers.remove(wire::LENGTH)) {
+            headers.insert(CONTENT_LENGTH, length);
+        }
+    }
+    if let (Some(Upgrade(Some(offered))), StatusCode::OK) = (upgrade, response.status) {
+        // From a sidecar, a 200 without this header comes from an application that has declined.
+        // From any other server, it accepts the upgrade (RFC 8441 §5).
+        let accepted = match server {
+            Server::Proxy(_) => headers.remove(wire::UPGRADE),
+            Server::Other => Some(offered.clone()),
+        };
+        if let Some(accepted) = accepted {
+            headers.insert(UPGRADE, accepted);
+            response.status = StatusCode::SWITCHING_PROTOCOLS;
+        }
+    }
 }

@@ -52,6 +52,7 @@ fn retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
         }
         // The lack of an answer counts as a 5xx, as in Envoy.
         Failure::Reset => on.reset || on.server_error || on.gateway_error,
+        Failure::BadResponse => on.server_error || on.gateway_error,
         Failure::Timeout => on.server_error || on.gateway_error || on.deadline_exceeded,
         _ => false,
     }

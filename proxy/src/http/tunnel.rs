@@ -1,7 +1,7 @@
 //! Connections to a peer's application, each of them a stream of `maille/1`.
 
+use super::exchange::unreachable;
 use super::failure::{ERROR, Failure};
-use super::mesh;
 use crate::wire::{self, DialError, Peer, Tunnel};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use std::future::poll_fn;
@@ -35,7 +35,7 @@ impl TunnelError {
     /// As metrics and answers call it.
     pub(super) fn failure(&self) -> Failure {
         match self {
-            Self::Dial(error) => mesh::unreachable(error),
+            Self::Dial(error) => unreachable(error),
             Self::Refused(_) => Failure::Denied,
             Self::Stream(_) | Self::Unserved(_) | Self::TimedOut(_) => {
                 tracing::debug!(error = %self, "cannot open a tunnel to the endpoint");
@@ -86,5 +86,5 @@ pub async fn tunnel(
         });
     }
     let receive = lease.receive(response.into_body());
-    Ok(Tunnel::new(stream, receive).counted(lease))
+    Ok(Tunnel::new(stream, receive, Some(lease)))
 }

@@ -1,147 +1,46 @@
-//! Upgraded HTTP/1 connections as bodies.
+//! Protocol upgrades (RFC 9110 §7.8) and CONNECT.
 
-use super::body::Body;
-use bytes::{Bytes, BytesMut};
-use http::{HeaderValue, StatusCode};
-use http_body_util::BodyExt;
-use hyper::upgrade::{OnUpgrade, Upgraded};
-use hyper_util::rt::TokioIo;
-use std::future::Future;
-use std::io;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf, ReadHalf};
-use tokio::sync::oneshot;
+use crate::http1::{has_token, tokens};
+use http::header::{CONNECTION, UPGRADE};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode, Version};
 
-/// Read at once from an upgraded connection: most WebSocket messages fit.
-const READ: usize = 8 * 1024;
-
-/// In a request's extensions: the exchange is to become something else. None: it is a CONNECT.
+/// A request extension: the protocols that the client offers, or `None` for CONNECT.
 #[derive(Debug, Clone)]
 pub struct Upgrade(pub Option<HeaderValue>);
 
 impl Upgrade {
-    /// Whether an HTTP/1 response with this status begins it. Whoever declines may well answer with 200.
+    /// Returns what an HTTP/1 request asks for. The offer of a request with a body is dropped:
+    /// between sidecars, that body and the new protocol could not be told apart.
+    pub(super) fn requested_by(request: &Parts, has_body: bool) -> Option<Self> {
+        if request.method == Method::CONNECT {
+            return Some(Self(None));
+        }
+        let headers = &request.headers;
+        let is_valid = request.version == Version::HTTP_11 && !has_body;
+        if !is_valid || !has_token(headers, CONNECTION, "upgrade") {
+            return None;
+        }
+        // An application that switched to h2c would receive requests that no policy has seen.
+        // Clients that offer it (Java, `curl --http2`) accept an HTTP/1 response.
+        let offered = tokens(headers, UPGRADE).filter(|one| !one.eq_ignore_ascii_case("h2c"));
+        let offered = offered.collect::<Vec<_>>().join(", ");
+        let offered = HeaderValue::try_from(offered).ok();
+        offered.filter(|it| !it.is_empty()).map(|it| Self(Some(it)))
+    }
+
+    /// Returns whether a response with this status accepts the upgrade.
     pub fn begins(&self, status: StatusCode) -> bool {
         match self.0 {
             Some(_) => status == StatusCode::SWITCHING_PROTOCOLS,
             None => status.is_success(),
         }
     }
-}
 
-/// What comes on a connection once it is upgraded; nothing, where it never is.
-#[derive(Debug)]
-pub(super) struct UpgradedRead {
-    state: State,
-    buffer: BytesMut,
-    /// Told when reading fails: then there is nobody to write to, either.
-    broken: Option<oneshot::Sender<()>>,
-}
-
-#[derive(Debug)]
-enum State {
-    Waiting(oneshot::Receiver<ReadHalf<TokioIo<Upgraded>>>),
-    Reading(ReadHalf<TokioIo<Upgraded>>),
-    Ended,
-}
-
-/// An upgrade that has not happened yet.
-pub(super) struct Pending {
-    upgrade: OnUpgrade,
-    read: oneshot::Sender<ReadHalf<TokioIo<Upgraded>>>,
-    broken: oneshot::Receiver<()>,
-}
-
-/// The parts of an upgrade to come: what will be read from it, and how to begin it.
-pub(super) fn pending(upgrade: OnUpgrade) -> (Body, Pending) {
-    let (sender, receiver) = oneshot::channel();
-    let (breaking, broken) = oneshot::channel();
-    let read = UpgradedRead {
-        state: State::Waiting(receiver),
-        buffer: BytesMut::new(),
-        broken: Some(breaking),
-    };
-    let pending = Pending {
-        upgrade,
-        read: sender,
-        broken,
-    };
-    (Body::upgraded(read), pending)
-}
-
-impl Pending {
-    /// Waits for the upgrade, then writes `body` to it until that ends. Reading goes on apart.
-    pub(super) async fn run(self, mut body: Body) {
-        let io = match self.upgrade.await {
-            Ok(io) => TokioIo::new(io),
-            Err(error) => {
-                tracing::debug!(%error, "HTTP upgrade failed");
-                return;
-            }
-        };
-        let (read, mut write) = tokio::io::split(io);
-        // Whoever wanted to read may be gone: then only writing is left.
-        self.read.send(read).ok();
-        let broken = self.broken;
-        let mut broken = pin!(async move {
-            // Whoever has read to the end, or does not want to, says nothing.
-            if broken.await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        });
-        loop {
-            let frame = tokio::select! {
-                biased;
-                frame = body.frame() => frame,
-                () = broken.as_mut() => return,
-            };
-            let Some(frame) = frame else {
-                break;
-            };
-            // Where it broke off the other side hears an end as well.
-            let Ok(Ok(data)) = frame.map(http_body::Frame::into_data) else {
-                break;
-            };
-            if write.write_all(&data).await.is_err() || write.flush().await.is_err() {
-                return;
-            }
-        }
-        if let Err(error) = write.shutdown().await {
-            tracing::debug!(%error, "cannot shut down an upgraded connection");
-        }
-    }
-}
-
-impl UpgradedRead {
-    pub(super) fn poll_bytes(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<Option<Bytes>>> {
-        if let State::Waiting(receiver) = &mut self.state {
-            self.state = match ready!(Pin::new(receiver).poll(context)) {
-                Ok(read) => State::Reading(read),
-                Err(_) => State::Ended,
-            };
-        }
-        let State::Reading(read) = &mut self.state else {
-            return Poll::Ready(Ok(None));
-        };
-        self.buffer.resize(READ, 0);
-        let mut buffer = ReadBuf::new(&mut self.buffer);
-        if let Err(error) = ready!(Pin::new(read).poll_read(context, &mut buffer)) {
-            self.state = State::Ended;
-            if let Some(broken) = self.broken.take() {
-                // The writing side may have ended before.
-                broken.send(()).ok();
-            }
-            return Poll::Ready(Err(error));
-        }
-        let count = buffer.filled().len();
-        if count == 0 {
-            self.state = State::Ended;
-            return Poll::Ready(Ok(None));
-        }
-        Poll::Ready(Ok(Some(self.buffer.split_to(count).freeze())))
+    /// Returns whether this is an offer of TLS (RFC 2817), which servers almost always ignore.
+    /// Apache HttpClient 5.4 adds one to ordinary requests.
+    pub(super) fn is_optional(&self) -> bool {
+        let offered = self.0.as_ref().map(HeaderValue::as_bytes);
+        offered.is_some_and(|offered| offered.starts_with(b"TLS/"))
     }
 }

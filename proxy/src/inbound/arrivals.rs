@@ -42,8 +42,8 @@ impl Arrivals {
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
         let (arrivals, begun) = (self.clone(), drain.begun());
-        let accepting = accept_all(tasks, drain, listener, move |stream| {
-            arrivals.clone().serve(stream)
+        let accepting = accept_all(tasks, drain, listener, move |stream, client| {
+            arrivals.clone().serve(stream, client)
         });
         tokio::select! {
             () = accepting => {}
@@ -52,10 +52,10 @@ impl Arrivals {
     }
 
     /// One connection, from its first byte to its last.
-    pub async fn serve(self: Arc<Self>, stream: TcpStream) {
-        match Way::of(&stream, &self.own) {
+    pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
+        match Way::of(&stream, client, &self.own) {
             Ok(Way::Mesh(ends)) => self.serve_peer(stream, ends).await,
-            Ok(Way::Redirected(original)) => self.serve_redirected(stream, original).await,
+            Ok(Way::Redirected(original)) => self.serve_redirected(stream, client, original).await,
             Err(error) => tracing::debug!(%error, "connection closed before it could be inspected"),
         }
     }
@@ -75,9 +75,14 @@ impl Arrivals {
         }
     }
 
-    async fn serve_redirected(&self, stream: TcpStream, original: SocketAddr) {
+    async fn serve_redirected(&self, stream: TcpStream, client: SocketAddr, original: SocketAddr) {
         match self.owners.get(&original.port()) {
-            Some(inbound) => inbound.clone().serve_redirected(stream, original).await,
+            Some(inbound) => {
+                inbound
+                    .clone()
+                    .serve_redirected(stream, client, original)
+                    .await
+            }
             None => {
                 self.refuse(Some(original.port()));
                 net::reset(stream);

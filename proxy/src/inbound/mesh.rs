@@ -1,28 +1,23 @@
 //! A connection of a peer: mutual TLS, then `maille/1`; what others speak goes to `foreign`.
 
-use super::foreign;
-use super::port::PortView;
-use super::request::{Caller, ToPort};
-use super::{ANOTHER_WORKLOAD, Ends, Inbound};
-use crate::detect::Detected;
+use super::request::Caller;
+use super::{ANOTHER_WORKLOAD, Ends, Inbound, connection, foreign};
 use crate::http::{
-    Arrival, Asked, Body, Failure, Interim, Kind, answer, arrive, serve_http1_until,
-    serve_http2_until,
+    Arrival, Asked, Body, Failure, HeadReservation, Kind, Recipient, answer, arrive, respond_with,
 };
 use crate::metrics::Direction;
-use crate::net::Prefixed;
-use crate::opening::{Opening, open};
 use crate::snapshot::Protocol;
-use crate::tcp::{Upstream, relay_in};
-use crate::tls::{self, Accepted, Form, Greeting, Mesh, TlsError};
+use crate::tcp;
+use crate::tls::{self, Accepted, Form, Greeting, Mesh, Revision, TlsError};
 use crate::wire::{self, Receive, Stream, Tunnel};
 use bytes::Bytes;
-use h2::Reason;
+use futures_util::FutureExt;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsStream;
 
 pub(super) async fn serve(inbound: Arc<Inbound>, stream: TcpStream, ends: Ends) {
     let Some(mesh) = certificate(&inbound) else {
@@ -73,13 +68,14 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
             "full"
         },
     );
-    let peer = (peer, tls::valid_for(state));
+    let (peer, revision) = ((peer, tls::valid_for(state)), Revision::of(state));
     let caller = Caller::new(inbound, ends, Some(peer));
     match (form, port) {
         (Form::Native, _) => {}
         // Boxed: what peers mostly speak must not take its room.
         (form, Some(port)) if caller.inbound.serves(port) => {
-            return Box::pin(foreign::serve(caller, tls, form, port)).await;
+            let stream = tcp::Stream::new(TlsStream::Server(tls));
+            return Box::pin(foreign::serve(caller, stream, form, port)).await;
         }
         (_, Some(_)) => {
             return shared
@@ -92,70 +88,82 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
                 .error(Direction::Inbound, "", "no_target_port");
         }
     }
-    let (client, lapses) = (wire::Client::Workload, caller.lapses());
-    let ended = wire::serve(tls, client, shared.drain.work(), lapses, |stream| {
-        serve_stream(caller.clone(), stream)
-    });
+    let (client, work) = (wire::Client::Proxy(revision), shared.drain.work());
+    let ended = wire::serve(
+        tls,
+        client,
+        shared.limits,
+        work,
+        caller.lapses(),
+        |stream| serve_stream(&caller, revision, stream),
+    );
     if let Err(error) = ended.await {
         tracing::debug!(%error, "peer connection closed");
     }
 }
 
-async fn serve_stream(caller: Arc<Caller>, stream: Stream) {
+async fn serve_stream(caller: &Arc<Caller>, revision: Revision, stream: Stream) {
     let (mut parts, body) = stream.request.into_parts();
-    match arrive(&mut parts) {
-        // The certificate was shown for another workload's port: whoever is meant has not been asked who it is.
-        Some(Arrival { port, .. }) if !caller.inbound.serves(port) => {
-            tracing::debug!(
-                port,
-                "peer requested a port that this workload does not declare"
-            );
-            let metrics = &caller.inbound.shared.metrics;
-            metrics.error(Direction::Inbound, "", ANOTHER_WORKLOAD);
-            answer(stream.respond, None, refused(Failure::Denied)).await;
-        }
-        Some(Arrival {
+    let arrival = arrive(&mut parts, stream.pings);
+    let (respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
+    let Some(Arrival { port, kind }) = arrival else {
+        return reject(respond, recipient, Failure::BadRequest, Asked::default()).await;
+    };
+    let shared = &caller.inbound.shared;
+    // The peer has verified the certificate of another workload than the one that has this port.
+    if !caller.inbound.serves(port) {
+        tracing::debug!(
             port,
-            kind: Kind::Http,
-        }) => {
-            let interim = Interim::wanted(&mut parts);
-            let request = Request::from_parts(parts, Body::http2(body));
-            answer(stream.respond, interim, caller.answer_peer(port, request)).await;
+            "peer requested a port that this workload does not declare"
+        );
+        let metrics = &shared.metrics;
+        metrics.error(Direction::Inbound, "", ANOTHER_WORKLOAD);
+        return reject(respond, recipient, Failure::Denied, Asked::default()).await;
+    }
+    if kind == Kind::Tcp {
+        // Boxed, so that requests need no space for it.
+        return Box::pin(serve_tunnel(caller, port, body, respond, recipient)).await;
+    }
+    let request = Request::from_parts(parts, Body::http2(body));
+    match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
+        Ok(reservation) => {
+            let handle = |request| {
+                let answering = caller.answer_peer(port, request);
+                answering.inspect(move |_| drop(reservation))
+            };
+            answer(respond, recipient, request, handle).await;
         }
-        Some(Arrival {
-            port,
-            kind: Kind::Tcp,
-        }) => serve_tunnel(caller, port, body, stream.respond).await,
-        None => {
-            answer(stream.respond, None, refused(Failure::BadRequest)).await;
+        Err(failure) => {
+            caller.count_rejection(port, failure);
+            reject(respond, recipient, failure, Asked::of(&request)).await;
         }
     }
 }
 
-async fn refused(failure: Failure) -> Result<Response<Body>, Reason> {
-    Ok(failure.response(Asked::default()))
+async fn reject(respond: SendResponse<Bytes>, to: Recipient, failure: Failure, asked: Asked) {
+    respond_with(respond, to, failure.response(asked)).await;
 }
 
-/// Opaque bytes. What turns out to be HTTP, where the port may be that, is treated as HTTP: else a peer could walk around the
-/// rules for requests, or forge who it is, by saying that its bytes are opaque.
+/// Serves a CONNECT stream. On an opaque port the application is connected first, so that the
+/// client's sidecar can try another endpoint if that fails.
 async fn serve_tunnel(
-    caller: Arc<Caller>,
+    caller: &Arc<Caller>,
     port: u16,
     body: Receive,
     mut respond: SendResponse<Bytes>,
+    recipient: Recipient,
 ) {
     let Some(view) = caller.view(port) else {
-        return answer(respond, None, refused(Failure::Refused)).await;
+        return reject(respond, recipient, Failure::Refused, Asked::default()).await;
     };
-    let may_be_http = !matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls);
-    let mut upstream = None;
-    if !may_be_http {
+    let mut application = None;
+    if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
         match view.connect().await {
-            Ok(application) => upstream = Some(Upstream::Tcp(application)),
+            Ok(connected) => application = Some(connected),
             Err(error) => {
                 caller.turned_away(&view, &error);
                 let failure = error.failure().unwrap_or(Failure::Reset);
-                return answer(respond, None, refused(failure)).await;
+                return reject(respond, recipient, failure, Asked::default()).await;
             }
         }
     }
@@ -164,102 +172,11 @@ async fn serve_tunnel(
     let Ok(send) = respond.send_response(accepted, false) else {
         return;
     };
-    let mut tunnel = Tunnel::new(send, body);
-    let mut first = Bytes::new();
-    if may_be_http {
-        let connect = async || view.connect().await.map(Upstream::Tcp);
-        match open(&mut tunnel, view.head_start(Duration::ZERO), connect).await {
-            Ok(opening) => match http_or_rest(&caller, port, tunnel, opening).await {
-                Some((mut rest, opening)) => {
-                    if caller.keeps_out(&view, &opening.first) {
-                        return rest.send.reset();
-                    }
-                    tunnel = rest;
-                    first = opening.first.freeze();
-                    upstream = opening.upstream;
-                }
-                None => return,
-            },
-            Err(error) => {
-                caller.turned_away(&view, &error);
-                return tunnel.send.reset();
-            }
-        }
-    }
-    relay_tunnel(&caller, &view, tunnel, first, upstream).await;
-}
-
-/// Serves HTTP, or gives back what is not.
-async fn http_or_rest(
-    caller: &Arc<Caller>,
-    port: u16,
-    tunnel: Tunnel,
-    opening: Opening,
-) -> Option<(Tunnel, Opening)> {
-    let shared = &caller.inbound.shared;
-    shared
-        .metrics
-        .detected(Direction::Inbound, opening.detected.name());
-    let handler = ToPort {
-        caller: caller.clone(),
-        port,
-        pooled: false,
-    };
-    match opening.detected {
-        Detected::Http1 => {
-            let io = Prefixed::new(opening.first.freeze(), tunnel);
-            let (work, tasks) = (shared.drain.work(), shared.tasks.clone());
-            serve_http1_until(io, work, tasks, caller.lapses(), handler).await;
-            None
-        }
-        Detected::Http2 => {
-            let io = Prefixed::new(opening.first.freeze(), tunnel);
-            serve_http2_until(io, shared.drain.work(), caller.lapses(), handler).await;
-            None
-        }
-        Detected::Tls | Detected::Opaque => Some((tunnel, opening)),
-    }
-}
-
-async fn relay_tunnel(
-    caller: &Arc<Caller>,
-    view: &PortView,
-    mut tunnel: Tunnel,
-    first: Bytes,
-    upstream: Option<Upstream>,
-) {
-    let application = match view.connected(upstream).await {
-        Ok(application) => application,
-        Err(error) => {
-            caller.turned_away(view, &error);
-            return tunnel.send.reset();
-        }
-    };
-    let opaque = caller.opaque(view);
-    let cut = no_longer_allowed(caller, view.port);
-    let ended = relay_in(
-        tunnel,
-        first,
-        view.first_line(),
-        application,
-        opaque.metrics(),
-        cut,
-    )
-    .await;
-    opaque.ended(caller, view, ended);
-}
-
-/// Ends when the policy that holds now refuses the connection.
-pub(super) async fn no_longer_allowed(caller: &Caller, port: u16) {
-    let mut snapshots = caller.inbound.shared.directory.snapshots().clone();
-    loop {
-        // No further snapshots can come: what holds now holds.
-        if snapshots.changed().await.is_err() {
-            return std::future::pending().await;
-        }
-        snapshots.borrow_and_update();
-        if caller.view(port).is_none_or(|view| !view.still_allows()) {
-            return;
-        }
+    let client = tcp::Stream::new(Tunnel::new(send, body, None));
+    if application.is_some() {
+        connection::forward(caller, &view, client, application).await;
+    } else {
+        // The client's sidecar has already waited for it to send first.
+        connection::serve(caller, &view, client, Duration::ZERO).await;
     }
 }

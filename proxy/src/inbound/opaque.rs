@@ -7,9 +7,8 @@ use crate::detect::{FirstLine, HiddenRequest};
 use crate::http::Failure;
 use crate::metrics::{ConnectionLabels, ConnectionMetrics, Direction, OpenConnection};
 use crate::snapshot::Protocol;
-use crate::tcp::Upstream;
+use crate::tcp::Stream;
 use std::io;
-use tokio::net::TcpStream;
 
 /// Why it does not get to the application.
 #[derive(Debug, thiserror::Error)]
@@ -38,26 +37,15 @@ impl TurnedAway {
 
 impl PortView {
     /// A connection to the application for one that its rules let in.
-    pub(super) async fn connect(&self) -> Result<TcpStream, TurnedAway> {
+    pub(super) async fn connect(&self) -> Result<Stream, TurnedAway> {
         if !self.allows(None) {
             return Err(TurnedAway::Denied);
         }
         let Some(application) = &self.application else {
             return Err(TurnedAway::Connect(io::ErrorKind::AddrNotAvailable.into()));
         };
-        let connected = application.connect().await;
+        let connected = application.connect().await.map(Stream::new);
         connected.map_err(|error| TurnedAway::Connect(io::Error::other(error)))
-    }
-
-    /// The connection to the application that there is already, or a new one.
-    pub(super) async fn connected(
-        &self,
-        upstream: Option<Upstream>,
-    ) -> Result<TcpStream, TurnedAway> {
-        match upstream {
-            Some(Upstream::Tcp(application)) => Ok(application),
-            _ => self.connect().await,
-        }
     }
 
     /// What is to be seen of the first line. Where it is declared that nobody sends requests none is looked for.

@@ -1,14 +1,16 @@
 //! One port as one connection sees it: its policy, its application, its counters, looked up once and again when told anew.
 
-use super::Inbound;
+use super::{Ends, Inbound};
+use crate::config::HttpLimits;
 use crate::http::Application;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
+use crate::net::Dialer;
 use crate::policy::{PeerIdentity, RequestFacts, Verdict, judge, may_let_in_requests};
 use crate::snapshot::{self, InboundPort, LogForm, Protocol};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -23,14 +25,16 @@ type Place = (Vec<SocketAddr>, Option<Arc<str>>);
 #[derive(Debug)]
 pub(super) struct Applications {
     connect_limit: Duration,
+    limits: HttpLimits,
     tasks: Tasks,
     known: Mutex<HashMap<Place, Arc<Application>>>,
 }
 
 impl Applications {
-    pub(super) fn new(connect_limit: Duration, tasks: Tasks) -> Self {
+    pub(super) fn new(connect_limit: Duration, limits: HttpLimits, tasks: Tasks) -> Self {
         Self {
             connect_limit,
+            limits,
             tasks,
             known: Mutex::default(),
         }
@@ -44,11 +48,15 @@ impl Applications {
         if known.len() >= APPLICATIONS {
             known.clear();
         }
-        let tasks = self.tasks.clone();
-        let application = Application::new(place.0.clone(), self.connect_limit, tasks);
-        let application = Arc::new(application);
+        let application = self.create(Dialer::new(place.0.clone()));
         known.insert(place, application.clone());
         application
+    }
+
+    /// Returns an application with connections of its own.
+    pub(super) fn create(&self, dialer: Dialer) -> Arc<Application> {
+        let (limit, tasks) = (self.connect_limit, self.tasks.clone());
+        Arc::new(Application::new(dialer, limit, self.limits, tasks))
     }
 }
 
@@ -74,11 +82,11 @@ impl Inbound {
     pub(super) fn view(
         &self,
         port: u16,
-        local: IpAddr,
+        ends: Ends,
         peer: Option<&PeerIdentity>,
     ) -> Option<Arc<PortView>> {
         let inbound = self.shared.snapshot(|snapshot| snapshot.inbound.clone())?;
-        let application = |of: Option<&PeerIdentity>| self.application(port, local, of);
+        let application = |of: Option<&PeerIdentity>| self.application(port, ends, of);
         Some(Arc::new(PortView::new(
             self.shared.metrics.clone(),
             inbound,

@@ -3,16 +3,19 @@
 use super::port::PortView;
 use super::{Ends, Inbound};
 use crate::access_log::{self, Entry};
+use crate::config::ForwardedFor;
 use crate::http::{
-    Asked, Body, FORWARDED_CLIENT, Failure, Handler, Login, Waiting, Watch, clean_response,
-    forget_caller, forget_hops, is_target, rewrite,
+    Asked, Body, ClientIp, FORWARDED_CLIENT, FORWARDED_FOR, Failure, Handler, Login, Waiting,
+    Watch, append_forwarded_for, clean_response, forget_caller, forget_hops, is_target, rewrite,
 };
+use crate::http1::Verbatim;
 use crate::metrics::Direction;
 use crate::policy::{Path, PeerIdentity, RequestFacts, allows_paths, before_host};
 use crate::snapshot::{PathMatch, PathRewrite, Protocol};
 use crate::wire;
 use h2::Reason;
 use http::{HeaderValue, Method, Request, Response, Version};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -27,6 +30,8 @@ pub(super) struct Caller {
     certified_until: Option<Instant>,
     /// What the application is told of a verified peer.
     forwarded: Option<HeaderValue>,
+    /// Its IP address, for `X-Forwarded-For`.
+    address: HeaderValue,
     /// Views of the ports that it has called. A peer's few, so they are searched in order.
     views: Mutex<Vec<Arc<PortView>>>,
 }
@@ -58,6 +63,7 @@ impl Caller {
             peer,
             certified_until: valid.map(|valid| Instant::now() + valid),
             forwarded,
+            address: header_value(ends.client.ip()),
             views: Mutex::default(),
         })
     }
@@ -80,9 +86,7 @@ impl Caller {
             }
             views.swap_remove(place);
         }
-        let view = self
-            .inbound
-            .view(port, self.ends.local, self.peer.as_ref())?;
+        let view = self.inbound.view(port, self.ends, self.peer.as_ref())?;
         if views.len() >= VIEWS {
             views.clear();
         }
@@ -192,12 +196,19 @@ impl Caller {
             let one = rewrite(request.uri(), &all, &PathRewrite::Prefix("/".into()));
             *request.uri_mut() = one.ok_or(Failure::BadRequest)?;
         }
+        if !view.policy.rules.is_empty() {
+            let uri = request.uri().clone();
+            if let Some(verbatim) = request.extensions_mut().get_mut::<Verbatim>() {
+                verbatim.require_path(uri.path());
+            }
+        }
         let headers = request.headers_mut();
         forget_hops(headers);
         forget_caller(headers);
         if let Some(forwarded) = &self.forwarded {
             headers.insert(FORWARDED_CLIENT, forwarded.clone());
         }
+        self.forward_address(&mut request);
         match view.policy.protocol {
             Protocol::Http1 if request.version() == Version::HTTP_2 => {
                 *request.version_mut() = Version::HTTP_11
@@ -216,6 +227,35 @@ impl Caller {
         clean_response(&mut response);
         Ok(response)
     }
+
+    fn forward_address(&self, request: &mut Request<Body>) {
+        let address = match self.inbound.settings.client_address.forwarded_for {
+            ForwardedFor::Off => return,
+            // Applications trust the last entry, so it is never an address that the peer claims.
+            ForwardedFor::Append => self.address.clone(),
+            ForwardedFor::Add if request.headers().contains_key(FORWARDED_FOR) => return,
+            ForwardedFor::Add => match request.extensions().get() {
+                // Another host's loopback address means nothing here.
+                Some(&ClientIp(ip)) if !ip.is_loopback() || self.ends.client.ip().is_loopback() => {
+                    header_value(ip)
+                }
+                _ => self.address.clone(),
+            },
+        };
+        append_forwarded_for(request.headers_mut(), address);
+    }
+
+    /// Counts a request to `port` that was rejected before it could be authorized.
+    pub(super) fn count_rejection(&self, port: u16, failure: Failure) {
+        let view = self.view(port);
+        let service = view.as_ref().map_or("", |view| &view.service);
+        let metrics = &self.inbound.shared.metrics;
+        metrics.error(Direction::Inbound, service, failure.name());
+    }
+}
+
+fn header_value(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_string()).expect("an IP address is printed as visible ASCII")
 }
 
 /// A connection whose requests all go to one port.
@@ -245,5 +285,9 @@ impl Handler for ToPort {
             }
             None => Ok(self.caller.answer(self.port, request).await),
         }
+    }
+
+    fn count_rejection(&self, failure: Failure) {
+        self.caller.count_rejection(self.port, failure);
     }
 }

@@ -40,9 +40,7 @@ pub(crate) async fn connect_from(source: IpAddr, destination: SocketAddr) -> io:
             format!("cannot connect from {source} to {destination}: the address families differ"),
         ));
     }
-    let stream = bind(source)?.connect(destination).await?;
-    super::tune(&stream)?;
-    Ok(stream)
+    bind(source)?.connect(destination).await
 }
 
 fn bind(source: IpAddr) -> io::Result<TcpSocket> {
@@ -63,23 +61,12 @@ fn bind(source: IpAddr) -> io::Result<TcpSocket> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use std::io::Write;
+    use crate::testing::skip_unless_root;
     use tokio::net::TcpListener;
-
-    /// Returns whether this thread has the capability. In CI, it must.
-    fn is_privileged() -> bool {
-        let is_privileged = acquire_capability().is_ok();
-        if !is_privileged {
-            assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "needs root");
-            // The test harness hides what `eprintln!` prints in a test that passes.
-            writeln!(io::stderr(), "SKIPPED: needs CAP_NET_RAW").ok();
-        }
-        is_privileged
-    }
 
     #[test]
     fn a_permitted_capability_is_enough_to_bind_a_foreign_address() {
-        if !is_privileged() {
+        if skip_unless_root() {
             return;
         }
         let restrict = |permitted| {
@@ -106,13 +93,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_server_sees_the_given_source() {
-        if !is_privileged() {
+        if skip_unless_root() {
             return;
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for source in ["127.0.0.9", "::ffff:127.0.0.9"] {
             let connecting = connect_from(source.parse().unwrap(), listener.local_addr().unwrap());
-            assert!(connecting.await.unwrap().nodelay().unwrap());
+            let _stream = connecting.await.unwrap();
             let (_, peer) = listener.accept().await.unwrap();
             assert_eq!(peer.ip().to_string(), "127.0.0.9");
         }

@@ -6,14 +6,16 @@ use super::opaque::{self, Connected};
 use super::target::OpaqueError;
 use crate::balance::hash;
 use crate::detect::Detected;
-use crate::http::{Body, Handler, serve_http1, serve_http2_until};
+use crate::http::{Body, Failure, Handler, reject_connection};
 use crate::metrics::Direction;
-use crate::net::{self, Prefixed};
-use crate::opening::{HEAD_START, Opening, hello, open};
+use crate::opening::{HEAD_START, hello, open};
 use crate::snapshot::{InUse, Protocol};
-use bytes::Bytes;
+use crate::tcp::Stream;
+use crate::wire;
 use h2::Reason;
 use http::{Request, Response};
+use std::future::pending;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -29,6 +31,8 @@ pub(super) struct Connection {
     _used: InUse,
     /// The client's address, hashed: the same client goes to the same endpoint.
     pub(super) client: u64,
+    /// The client's address, if it says more than the address from which this sidecar connects.
+    pub(super) distinct_address: Option<IpAddr>,
 }
 
 impl Connection {
@@ -61,26 +65,40 @@ impl Handler for Connection {
     async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
         Ok(super::request::answer(self, request).await)
     }
+
+    fn count_rejection(&self, failure: Failure) {
+        let binding = self.binding();
+        let service = binding.as_ref().map_or("", |it| &it.bound.service);
+        let metrics = &self.outbound.shared.metrics;
+        metrics.error(Direction::Outbound, service, failure.name());
+    }
 }
 
 /// Who calls, for balancers that hash it. What a host redirects comes from its loopback, as on every other host: there it is the workload.
-fn client(outbound: &Outbound, stream: &TcpStream) -> u64 {
-    let peer = stream.peer_addr().map(|peer| peer.ip()).ok();
+fn client(outbound: &Outbound, peer: Option<IpAddr>) -> u64 {
     let own = outbound.settings.addresses.borrow().first().copied();
     let address = peer.filter(|peer| !peer.is_loopback()).or(own);
     address.map_or(0, |address| hash(address.to_string().as_bytes()))
 }
 
-pub(super) async fn serve(outbound: Arc<Outbound>, mut stream: TcpStream, name: Arc<str>) {
+/// Returns whether a client's address is neither the workload's own nor the default loopback one.
+fn is_distinct(outbound: &Outbound, address: &IpAddr) -> bool {
+    let is_default = *address == Ipv4Addr::LOCALHOST || *address == Ipv6Addr::LOCALHOST;
+    !is_default && !outbound.settings.addresses.borrow().contains(address)
+}
+
+pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<str>) {
     let Some(binding) = outbound.bindings.current(&name, None) else {
         return outbound.unknown(stream, &name);
     };
     let bound = binding.bound.clone();
-    let client = client(&outbound, &stream);
+    let peer = stream.peer_addr().map(|peer| peer.ip()).ok();
+    let client = client(&outbound, peer);
+    let mut stream = Stream::new(stream);
     let mut connected = None;
     let opened = match bound.listener.protocol {
         Protocol::Tls if !bound.listener.named.is_empty() => hello(&mut stream).await,
-        Protocol::Tcp | Protocol::Tls => Ok(Opening::opaque()),
+        Protocol::Tcp | Protocol::Tls => Ok(Detected::Opaque.into()),
         Protocol::Http | Protocol::Http1 | Protocol::Http2 | Protocol::Grpc => {
             open(&mut stream, None, never).await
         }
@@ -114,7 +132,7 @@ pub(super) async fn serve(outbound: Arc<Outbound>, mut stream: TcpStream, name: 
         .detected(Direction::Outbound, opening.detected.name());
     let server_first = &bound.server_first;
     server_first.store(opening.server_first, Ordering::Relaxed);
-    let shared = outbound.shared.clone();
+    let shared = &outbound.shared;
     let last = Arc::new(Mutex::new(binding));
     let handler = Connection {
         _used: outbound.shared.directory.hold(&name),
@@ -122,8 +140,8 @@ pub(super) async fn serve(outbound: Arc<Outbound>, mut stream: TcpStream, name: 
         name,
         last,
         client,
+        distinct_address: peer.filter(|peer| is_distinct(&outbound, peer)),
     };
-    let first = opening.first.freeze();
     if opening.upstream.is_none() {
         // Nor is it counted any longer.
         connected = None;
@@ -131,31 +149,28 @@ pub(super) async fn serve(outbound: Arc<Outbound>, mut stream: TcpStream, name: 
     let may_be_http = bound.routes.is_some();
     match opening.detected {
         Detected::Http1 if may_be_http => {
-            let work = shared.drain.work();
-            return serve_http1(first, stream, work, shared.tasks, handler).await;
+            return shared.serve_http1(stream, pending(), handler).await;
         }
-        // Boxed here and below: while a client is silent its task takes no room for what it may turn out to need.
         Detected::Http2 if may_be_http => {
-            let io = Prefixed::new(first, stream);
-            let (work, never) = (shared.drain.work(), std::future::pending());
-            return Box::pin(serve_http2_until(io, work, never, handler)).await;
+            let client = wire::Client::Workload;
+            return shared.serve_http2(stream, client, pending(), handler).await;
         }
         _ => {}
     }
     let ready = opening.upstream.zip(connected);
     let ready = ready.map(|(upstream, held)| Connected { upstream, held });
-    Box::pin(carry(&outbound, &bound, stream, first, ready, client)).await;
+    // Boxed, so that the task of a silent client stays small.
+    Box::pin(carry(&outbound, &bound, stream, ready, client)).await;
 }
 
 async fn carry(
     outbound: &Outbound,
     bound: &Arc<super::binding::Bound>,
-    stream: TcpStream,
-    first: Bytes,
+    mut stream: Stream,
     ready: Option<Connected>,
     client: u64,
 ) {
-    let backends = bound.backends(&first);
+    let backends = bound.backends(stream.buffered());
     if backends.is_empty() {
         let (reason, text) = match bound.listener.named.is_empty() {
             true => ("not_http", "non-HTTP data on an HTTP port"),
@@ -169,20 +184,23 @@ async fn carry(
         }
         let metrics = &outbound.shared.metrics;
         metrics.error(Direction::Outbound, &bound.service, reason);
-        return net::reset(stream);
+        if bound.listener.protocol.is_http() && !stream.buffered().is_empty() {
+            return reject_connection(stream, Failure::NotHttp).await;
+        }
+        return stream.reset();
     }
     let connected = match ready {
         Some(connected) => Ok(connected),
         None => opaque::connect(outbound, bound, backends, client).await,
     };
     match connected {
-        Ok(connected) => opaque::carry(outbound, bound, stream, first, connected).await,
+        Ok(connected) => opaque::carry(outbound, bound, stream, connected).await,
         Err(error) => opaque::refuse(outbound, bound, stream, &error),
     }
 }
 
 /// Where the client always speaks first the server is never connected before it has.
-async fn never() -> Result<crate::tcp::Upstream, OpaqueError> {
+async fn never() -> Result<Stream, OpaqueError> {
     Err(OpaqueError::Unavailable(
         "the protocol requires the client to send first",
     ))

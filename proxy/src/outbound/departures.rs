@@ -29,7 +29,7 @@ impl Departures {
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
         let departures = self.clone();
-        accept_all(tasks, drain, listener, move |stream| {
+        accept_all(tasks, drain, listener, move |stream, _| {
             departures.clone().serve(stream)
         })
         .await;

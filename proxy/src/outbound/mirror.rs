@@ -2,7 +2,7 @@
 
 use super::binding::{BoundBackend, Cluster};
 use super::connection::Connection;
-use super::request::attempt;
+use super::request::{AttemptLimits, attempt};
 use crate::http::{Body, BodyCopy, Interim, Login, Uncopied, Upgrade};
 use crate::metrics::Metrics;
 use http::Request;
@@ -118,7 +118,14 @@ impl Sending {
         let Some(lease) = self.cluster.pick(Instant::now(), self.key, &[]) else {
             return "failed";
         };
-        let trying = attempt(&self.cluster, lease, request, None, None, || true);
+        let trying = attempt(
+            &self.cluster,
+            lease,
+            request,
+            None,
+            AttemptLimits::default(),
+            None,
+        );
         let (Ok(response), _served) = trying.await else {
             return "failed";
         };

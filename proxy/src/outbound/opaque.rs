@@ -4,13 +4,12 @@ use super::binding::{BoundBackend, Cluster, Tried, choose};
 use super::target::{OpaqueError, Target};
 use super::{Outbound, binding::Bound};
 use crate::balance::{Lease, Outcome, Permit};
+use crate::detect::FirstLine;
 use crate::http::TunnelError;
 use crate::metrics::{ConnectionLabels, Direction, Opened};
-use crate::net;
 use crate::shared::Shared;
-use crate::tcp::{Upstream, relay};
+use crate::tcp::{Stream, Transport, relay};
 use crate::telemetry::describe;
-use bytes::Bytes;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -21,7 +20,7 @@ const TRIES: usize = 3;
 /// A connection to an endpoint, and the count of it.
 #[derive(Debug)]
 pub(super) struct Connected {
-    pub(super) upstream: Upstream,
+    pub(super) upstream: Stream,
     pub(super) held: Held,
 }
 
@@ -85,7 +84,7 @@ pub(super) async fn connect(
     }
 }
 
-fn report(cluster: &Cluster, lease: &Lease<Target>, connected: &Result<Upstream, OpaqueError>) {
+fn report(cluster: &Cluster, lease: &Lease<Target>, connected: &Result<Stream, OpaqueError>) {
     let now = Instant::now();
     if connected.is_err() {
         lease.state.kept.load.unopened();
@@ -109,14 +108,13 @@ fn report(cluster: &Cluster, lease: &Lease<Target>, connected: &Result<Upstream,
 pub(super) async fn carry(
     outbound: &Outbound,
     bound: &Arc<Bound>,
-    client: TcpStream,
-    first: Bytes,
+    client: Stream,
     connected: Connected,
 ) {
     let Connected { upstream, held } = connected;
-    let tls = match &upstream {
-        Upstream::Tunnel(_) | Upstream::Secured(_) => "mesh",
-        Upstream::Tcp(_) => "none",
+    let tls = match upstream.transport() {
+        Transport::Tunnel(_) | Transport::Tls(_) => "mesh",
+        Transport::Tcp(_) => "none",
     };
     let open = outbound.shared.metrics.connection(&ConnectionLabels {
         direction: Direction::Outbound,
@@ -133,8 +131,8 @@ pub(super) async fn carry(
     });
     if let Err(error) = relay(
         client,
-        first,
         upstream,
+        FirstLine::OVER,
         &open.metrics,
         std::future::pending(),
     )
@@ -145,7 +143,7 @@ pub(super) async fn carry(
 }
 
 /// No endpoint could be reached: the client sees what it would have seen without a proxy.
-pub(super) fn refuse(outbound: &Outbound, bound: &Bound, client: TcpStream, error: &OpaqueError) {
+pub(super) fn refuse(outbound: &Outbound, bound: &Bound, mut client: Stream, error: &OpaqueError) {
     if outbound.is_news(&bound.service) {
         let error = describe(error);
         tracing::info!(
@@ -157,7 +155,7 @@ pub(super) fn refuse(outbound: &Outbound, bound: &Bound, client: TcpStream, erro
         .shared
         .metrics
         .error(Direction::Outbound, &bound.service, "connect");
-    net::reset(client);
+    client.reset();
 }
 
 /// Carries a connection to a destination outside the mesh.
@@ -170,9 +168,9 @@ pub(super) async fn pass(shared: &Shared, client: TcpStream, upstream: TcpStream
         peer: String::new(),
     });
     let relayed = relay(
-        client,
-        Bytes::new(),
-        Upstream::Tcp(upstream),
+        Stream::new(client),
+        Stream::new(upstream),
+        FirstLine::OVER,
         &open.metrics,
         std::future::pending(),
     );

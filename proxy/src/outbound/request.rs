@@ -6,9 +6,9 @@ use super::mirror::{self, Mirror};
 use super::target::Target;
 use crate::balance::{EndpointState, Lease, Outcome, Permit};
 use crate::http::{
-    Asked, Body, CrossOrigin, Failure, Login, Replay, Unserved, Upgrade, Waiting, Watch, backoff,
-    change, clean_response, forget_caller, forget_hops, grpc_status, is_gateway_error, is_grpc,
-    preflight, redirect, retriable_status, rewrite, select, worth_retrying,
+    Asked, Body, ClientIp, CrossOrigin, Failure, Login, Replay, Unserved, Upgrade, Waiting, Watch,
+    backoff, change, clean_response, forget_caller, forget_hops, grpc_status, is_gateway_error,
+    is_grpc, preflight, redirect, retriable_status, rewrite, select, worth_retrying,
 };
 use crate::metrics::{Direction, Flight, RequestMetrics, is_failure};
 use crate::snapshot::{DirectResponse, Forward, RetryPolicy, Route, RouteAction};
@@ -52,6 +52,9 @@ pub(super) async fn answer(connection: &Connection, mut request: Request<Body>) 
     forget_hops(request.headers_mut());
     // Only a proxy that has verified a peer may say who it is.
     forget_caller(request.headers_mut());
+    if let Some(address) = connection.distinct_address {
+        request.extensions_mut().insert(ClientIp(address));
+    }
     let (metrics, failure) = match lead(connection, bound, request, asked, started).await {
         Ok(response) => return response,
         Err(failed) => failed,
@@ -84,6 +87,10 @@ async fn lead<'a>(
         RouteAction::Forward(forward) => forward,
         RouteAction::Redirect(to) => {
             return Ok(own(redirect(&parts, &route.matches.path, to)));
+        }
+        // This is how the controller configures a rule that cannot be used.
+        RouteAction::Respond(direct) if direct.status.is_server_error() => {
+            return Err((unrouted, Failure::InvalidRoute(direct.status)));
         }
         RouteAction::Respond(direct) => {
             return Ok(own(respond(direct)));
@@ -231,7 +238,11 @@ impl Call<'_> {
         let mut permit = None;
         let mut request = origin.request();
         loop {
-            let reaching = self.reach(cluster, request, origin, key, &mut tried, time);
+            let limits = AttemptLimits {
+                timeout: time,
+                may_fail_over: number < limit && worth_retrying::<()>(policy, &Err(Failure::Reset)),
+            };
+            let reaching = self.reach(cluster, request, origin, key, &mut tried, limits);
             let (mut result, served) = reaching.await?;
             let again =
                 worth_retrying(policy, &result) || (limit > 0 && fails_behind(policy, &mut result));
@@ -273,7 +284,7 @@ impl Call<'_> {
         origin: &Origin,
         key: u64,
         tried: &mut Tried,
-        limit: Option<Duration>,
+        limits: AttemptLimits,
     ) -> Result<(Result<Response<Body>, Failure>, Try), Failure> {
         let outbound = &self.connection.outbound;
         // The endpoint that had the request when its time was over is told from the others.
@@ -282,10 +293,16 @@ impl Call<'_> {
         let mut left = ENDPOINTS;
         let (mut repeated, mut settled) = (false, false);
         loop {
-            let limit = limit.into_iter().chain(self.deadline.map(rest)).min();
-            let arrived = || origin.has_arrived();
+            let limits = AttemptLimits {
+                timeout: limits
+                    .timeout
+                    .into_iter()
+                    .chain(self.deadline.map(rest))
+                    .min(),
+                ..limits
+            };
             let lease = pick(cluster, login, key, tried).ok_or(Failure::NoEndpoint)?;
-            let trying = attempt(cluster, lease, request, login, limit, arrived);
+            let trying = attempt(cluster, lease, request, login, limits, Some(origin));
             let (result, served) = trying.await;
             let result = match result {
                 Err(Unserved::Failed(failure))
@@ -330,7 +347,7 @@ impl Call<'_> {
 }
 
 /// A request that can be sent as often as somebody has to be asked anew, while its body is small.
-struct Origin {
+pub(super) struct Origin {
     parts: Parts,
     /// None: it has no body.
     body: Option<Replay>,
@@ -384,14 +401,24 @@ fn pick(
     }
 }
 
-/// A request at one endpoint, answered within `limit`. `login` is the one that it is marked with, `arrived` whether its client has sent all of it.
+/// When an attempt is given up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct AttemptLimits {
+    timeout: Option<Duration>,
+    /// Whether the retry policy would send the request elsewhere if its connection broke. It is
+    /// then also given up if the endpoint's sidecar stops responding.
+    may_fail_over: bool,
+}
+
+/// Sends a request to one endpoint. `login` is the one that it is marked with. `origin` is `None`
+/// for a mirrored request.
 pub(super) async fn attempt(
     cluster: &Cluster,
     lease: Lease<Target>,
     request: Request<Body>,
     login: Option<&Login>,
-    limit: Option<Duration>,
-    arrived: impl Fn() -> bool,
+    limits: AttemptLimits,
+    origin: Option<&Origin>,
 ) -> (Result<Response<Body>, Unserved>, Try) {
     let mut flight = Flight::begin(&lease.state.kept.load, Instant::now());
     let queue = || {
@@ -401,11 +428,14 @@ pub(super) async fn attempt(
             _permit: permit,
         })
     };
-    let sending = lease
-        .state
-        .kept
-        .exchange(request, login, cluster.connect_timeout(), queue);
-    let result = match limit {
+    let may_fail_over = || {
+        limits.may_fail_over
+            && origin.is_some_and(Origin::is_whole)
+            && cluster.has_other(std::slice::from_ref(&lease.state))
+    };
+    let (target, connect_limit) = (&lease.state.kept, cluster.connect_timeout());
+    let sending = target.exchange(request, login, connect_limit, queue, may_fail_over);
+    let result = match limits.timeout {
         None => sending.await,
         Some(limit) => match tokio::time::timeout(limit, sending).await {
             Ok(result) => result,
@@ -413,7 +443,7 @@ pub(super) async fn attempt(
         },
     };
     let is_late = matches!(&result, Err(Unserved::Failed(Failure::Timeout)));
-    if is_late && !arrived() {
+    if is_late && !origin.is_none_or(Origin::has_arrived) {
         // Its client was slow, and not who waited for the rest of it.
         lease.excuse();
     } else if let Some(outcome) = outcome(&result) {

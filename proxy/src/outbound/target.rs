@@ -2,15 +2,16 @@
 
 use crate::http::{Application, Body, Failure, Login, TunnelError, Unserved, exchange, tunnel};
 use crate::metrics::Load;
-use crate::net::ConnectError;
+use crate::net::{ConnectError, Dialer};
 use crate::shared::Shared;
 use crate::snapshot::{Endpoint, MeshForm};
-use crate::tcp::{SecuredStream, Upstream};
+use crate::tcp::Stream;
 use crate::tls::Form;
 use crate::wire::{DialError, Peer, Secured};
 use http::{HeaderValue, Request, Response};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio_rustls::TlsStream;
 
 /// One endpoint: the way to it, and where calls to it are counted.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ impl Target {
         }
     }
 
-    /// Sends a request; `login` is the one that it is marked with. `queue` is asked before it waits for a connection.
+    /// Sends a request that is marked with `login`. See [`exchange`] for the callbacks.
     // Not looked up here: a request that is borrowed first keeps its room in the task once it has gone on.
     pub(super) async fn exchange<Q>(
         &self,
@@ -78,6 +79,7 @@ impl Target {
         login: Option<&Login>,
         limit: Duration,
         queue: impl Fn() -> Result<Q, Failure>,
+        may_fail_over: impl Fn() -> bool,
     ) -> Result<Response<Body>, Unserved> {
         match &self.way {
             Way::Mesh {
@@ -87,7 +89,8 @@ impl Target {
                 logins,
             } => {
                 if login.is_none() {
-                    return exchange(peer, limit, tasks, Some(port), request, queue).await;
+                    let port = Some(port);
+                    return exchange(peer, limit, tasks, port, request, queue, may_fail_over).await;
                 }
                 // The peer's proxy knows of no two streams that they are one client's. A tunnel is to it a client's connection.
                 let application = logins.get_or_init(|| {
@@ -108,7 +111,7 @@ impl Target {
             Way::Mesh { logins, .. } => logins.get(),
             Way::Foreign { application, .. } | Way::Plain(application) => Some(application),
         };
-        application.is_some_and(|application| login.is_at(application))
+        application.is_some_and(|application| application.has_connection_of(login))
     }
 
     /// Opens an opaque connection. `connected` is called when there is one to the proxy of a meshed endpoint.
@@ -116,17 +119,17 @@ impl Target {
         &self,
         limit: Duration,
         connected: impl FnOnce(),
-    ) -> Result<Upstream, OpaqueError> {
+    ) -> Result<Stream, OpaqueError> {
         match &self.way {
-            Way::Plain(application) => Ok(Upstream::Tcp(application.connect().await?)),
+            Way::Plain(application) => Ok(Stream::new(application.connect().await?)),
             Way::Foreign { opaque, .. } => {
                 let (tls, _) = opaque.dial(limit).await?;
                 connected();
-                Ok(Upstream::Secured(Box::new(SecuredStream::new(tls))))
+                Ok(Stream::new(TlsStream::Client(tls)))
             }
             Way::Mesh { peer, port, .. } => {
                 let opened = tunnel(peer, port, limit, connected).await?;
-                Ok(Upstream::Tunnel(opened))
+                Ok(Stream::new(opened))
             }
         }
     }
@@ -136,8 +139,8 @@ impl Way {
     fn new(endpoint: &Endpoint, connect_limit: Duration, shared: &Shared) -> Self {
         let (tasks, metrics) = (shared.tasks.clone(), shared.metrics.clone());
         let Some(address) = &endpoint.mesh else {
-            let addresses = vec![endpoint.address];
-            let application = Application::new(addresses, connect_limit, tasks);
+            let dialer = Dialer::new(vec![endpoint.address]);
+            let application = Application::new(dialer, connect_limit, shared.limits, tasks);
             return Self::Plain(Arc::new(application));
         };
         let way = |form| {
@@ -146,14 +149,14 @@ impl Way {
         };
         match address.form {
             MeshForm::Native => Self::Mesh {
-                peer: Peer::secured(way(Form::Native), tasks.clone()),
+                peer: Peer::secured(way(Form::Native), shared.limits, tasks.clone()),
                 port: HeaderValue::from(endpoint.address.port()),
                 tasks,
                 logins: OnceLock::new(),
             },
             MeshForm::Plain => {
-                let (http1, http2) = (way(Form::Http1), way(Form::Http2));
-                let application = Application::secured(http1, http2, connect_limit, tasks);
+                let ways = (way(Form::Http1), way(Form::Http2));
+                let application = Application::secured(ways, connect_limit, shared.limits, tasks);
                 Self::Foreign {
                     application: Arc::new(application),
                     opaque: Box::new(way(Form::Opaque)),

@@ -77,7 +77,7 @@ impl Outbound {
         let (target, now) = watch::channel(upstream.target.clone());
         let (outbound, closed) = (self.clone(), closing.clone());
         self.shared.tasks.spawn(async move {
-            let serve = |stream| {
+            let serve = |stream, _| {
                 outbound
                     .clone()
                     .serve_explicit(stream, now.borrow().clone())

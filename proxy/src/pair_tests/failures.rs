@@ -297,3 +297,37 @@ async fn an_upload_that_is_refused_early_hears_why() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_application_notices_a_client_that_leaves_during_a_duplex_exchange() {
+    for fills_buffers in [true, false] {
+        let (sender, mut closed) = mpsc::unbounded_channel();
+        let app = apps::raw(move |mut stream| {
+            let sender = sender.clone();
+            async move {
+                stream.read_u8().await.unwrap();
+                stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+                let (mut read, mut write) = stream.split();
+                tokio::io::copy(&mut read, &mut write).await.ok();
+                sender.send(()).unwrap();
+            }
+        });
+        let pair = Pair::new(app, Protocol::Http1).await;
+        for mesh in [Some(pair.mesh.port()), None] {
+            pair.endpoints(vec![endpoint(app, mesh)]);
+            let mut client = TcpStream::connect(pair.listen).await.unwrap();
+            let head = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000000000\r\n\r\n";
+            client.write_all(head).await.unwrap();
+            client.read_u8().await.unwrap();
+            let (part, stuck) = (vec![0; 64 * 1024], Duration::from_millis(300));
+            while fills_buffers
+                && tokio::time::timeout(stuck, client.write(&part))
+                    .await
+                    .is_ok()
+            {}
+            drop(client);
+            let noticed = tokio::time::timeout(LIMIT, closed.recv()).await;
+            assert!(noticed.is_ok(), "{fills_buffers}, {mesh:?}");
+        }
+    }
+}

@@ -31,7 +31,7 @@ async fn the_application_sees_the_request_and_who_sent_it() {
     let request = "PUT /a/b?c=d HTTP/1.1\r\nHost: api.demo.mesh:80\r\nX-One: 1\r\nConnection: close, X-Hop\r\nX-Hop: gone\r\n\
                    x-forwarded-client-cert: By=forged;URI=forged\r\nContent-Length: 4\r\n\r\nbody";
     let expected = format!(
-        "PUT /a/b?c=d HTTP/1.1\ncontent-length: 4\nhost: api.demo.mesh:80\nx-forwarded-client-cert: By={SERVER};URI={CLIENT}\nx-one: 1\nbody"
+        "PUT /a/b?c=d HTTP/1.1\ncontent-length: 4\nhost: api.demo.mesh:80\nx-forwarded-client-cert: By={SERVER};URI={CLIENT}\nx-forwarded-for: 127.0.0.1\nx-one: 1\nbody"
     );
     assert_eq!(seen(&pair, request).await, expected);
     assert_eq!(
@@ -183,7 +183,7 @@ async fn what_a_request_stands_for_is_not_for_its_sender_to_say() {
          connection: close\r\ncontent-length: {length}\r\n\r\n{inner}"
     );
     let expected = format!(
-        "POST /outer HTTP/1.1\ncontent-length: {length}\nhost: a\nx-forwarded-client-cert: By={SERVER};URI={CLIENT}\n{inner}"
+        "POST /outer HTTP/1.1\ncontent-length: {length}\nhost: a\nx-forwarded-client-cert: By={SERVER};URI={CLIENT}\nx-forwarded-for: 127.0.0.1\n{inner}"
     );
     assert_eq!(seen(&pair, &request).await, expected);
 }
@@ -191,7 +191,8 @@ async fn what_a_request_stands_for_is_not_for_its_sender_to_say() {
 #[tokio::test]
 async fn http_1_0_and_other_forms_of_the_target_are_restored() {
     let pair = Pair::new(mirror(), Protocol::Detect).await;
-    let xfcc = format!("x-forwarded-client-cert: By={SERVER};URI={CLIENT}");
+    let xfcc =
+        format!("x-forwarded-client-cert: By={SERVER};URI={CLIENT}\nx-forwarded-for: 127.0.0.1");
     assert_eq!(
         seen(&pair, "GET /old HTTP/1.0\r\n\r\n").await,
         format!("GET /old HTTP/1.0\n{xfcc}\n")
@@ -590,4 +591,42 @@ pub(super) async fn is_declined(pair: &Pair) {
 async fn who_declines_an_upgrade_is_heard_all_the_same() {
     let pair = Pair::new(declining(), Protocol::Http1).await;
     is_declined(&pair).await;
+}
+
+#[tokio::test]
+async fn a_request_reaches_the_application_though_its_client_closes_at_once() {
+    let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let app = apps::http(move |request| {
+        sender.send(request.uri().to_string()).unwrap();
+        std::future::pending::<Response<Full<Bytes>>>()
+    });
+    for resets in [false, true] {
+        let pair = Pair::new(app, Protocol::Http1).await;
+        let mut client = TcpStream::connect(pair.listen).await.unwrap();
+        let request = b"POST /event HTTP/1.1\r\nhost: a\r\ncontent-length: 1\r\n\r\n!";
+        client.write_all(request).await.unwrap();
+        if resets {
+            crate::net::reset_on_close(&client);
+        }
+        drop(client);
+        let target = tokio::time::timeout(LIMIT, seen.recv()).await;
+        assert_eq!(target.unwrap().unwrap(), "/event");
+    }
+}
+
+#[tokio::test]
+async fn pipelined_requests_are_answered_in_order() {
+    let pair = Pair::new(mirror(), Protocol::Http1).await;
+    let requests = "POST /1 HTTP/1.1\r\ncontent-length: 1\r\n\r\n!\r\n\
+                    POST /2 HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n1\r\n!\r\n0\r\n\r\n\
+                    GET /3 HTTP/1.1\r\nconnection: close\r\n\r\n";
+    let responses = ask(pair.listen, requests).await;
+    let lines: Vec<_> = responses
+        .lines()
+        .filter(|it| it.ends_with(" HTTP/1.1"))
+        .collect();
+    assert_eq!(
+        lines,
+        ["POST /1 HTTP/1.1", "POST /2 HTTP/1.1", "GET /3 HTTP/1.1"]
+    );
 }

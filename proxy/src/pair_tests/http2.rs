@@ -204,21 +204,6 @@ async fn whoever_has_an_application_end_a_connection_ends_no_other_peers_calls()
 }
 
 #[tokio::test]
-async fn a_request_has_hundreds_of_headers_and_not_more() {
-    let pair = Pair::new(apps::mirror(), Protocol::Http2).await;
-    let mut client = client(pair.listen).await;
-    for (headers, expected) in [(300, 200), (600, 431)] {
-        let mut request = call("/");
-        for number in 0..headers {
-            let headers = request.headers_mut();
-            headers.append("x-many", HeaderValue::from(number));
-        }
-        let (response, _) = client.send_request(request, true).unwrap();
-        assert_eq!(response.await.unwrap().status(), expected, "{headers}");
-    }
-}
-
-#[tokio::test]
 async fn a_program_has_hundreds_of_calls_on_its_one_connection() {
     let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
     let app = apps::http(move |_| {

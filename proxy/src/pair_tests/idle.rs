@@ -32,6 +32,13 @@ async fn answer(stream: &mut TcpStream) {
     stream.write_all(answer).await.unwrap();
 }
 
+/// Waits for the next request. Returns true if the proxy closes the idle connection instead, or
+/// leaves it unused for too long.
+async fn has_rested(stream: &TcpStream) -> bool {
+    let next = tokio::time::timeout(RESTED, stream.peek(&mut [0])).await;
+    !matches!(next, Ok(Ok(1)))
+}
+
 fn without_retries() -> Vec<Route> {
     let mut once = forward();
     once.retry = RetryPolicy {
@@ -58,7 +65,7 @@ fn tired(together: usize) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedRecei
                 if tired && head.starts_with("POST ") {
                     return;
                 }
-                if head.starts_with("GET /die ") {
+                if head.contains(" /die ") {
                     deaths.fetch_add(1, Ordering::SeqCst);
                     return;
                 }
@@ -66,8 +73,7 @@ fn tired(together: usize) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedRecei
                     all.wait().await;
                 }
                 answer(&mut stream).await;
-                let resting = tokio::time::timeout(RESTED, stream.readable());
-                tired = resting.await.is_err();
+                tired = has_rested(&stream).await;
                 if tired {
                     sender.send(()).ok();
                 }
@@ -78,7 +84,7 @@ fn tired(together: usize) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedRecei
 }
 
 #[tokio::test]
-async fn a_request_that_ends_its_worker_does_not_end_them_all() {
+async fn a_request_that_kills_its_worker_is_not_sent_to_the_others() {
     let (app, deaths, mut rested) = tired(10);
     let pair = Pair::new(app, Protocol::Http1).await;
     pair.route(without_retries());
@@ -90,7 +96,33 @@ async fn a_request_that_ends_its_worker_does_not_end_them_all() {
         rested.recv().await.unwrap();
     }
     assert_eq!(get(pair.listen, "/die").await.0, 503);
-    assert_eq!(deaths.load(Ordering::SeqCst), 2);
+    assert_eq!(deaths.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn only_the_retry_policy_repeats_a_request_that_the_application_has_read() {
+    for (method, has_retries, expected) in [
+        ("GET", true, 2),
+        ("PUT", true, 1),
+        ("GET", false, 1),
+        ("PUT", false, 1),
+        ("DELETE", false, 1),
+    ] {
+        let (app, deaths, mut rested) = tired(1);
+        let pair = Pair::new(app, Protocol::Http1).await;
+        if !has_retries {
+            pair.route(without_retries());
+        }
+        assert_eq!(get(pair.listen, "/").await.0, 200);
+        rested.recv().await.unwrap();
+        let request = format!("{method} /die HTTP/1.1\r\nconnection: close\r\n\r\n");
+        assert!(
+            ask(pair.listen, &request)
+                .await
+                .starts_with("HTTP/1.1 503 ")
+        );
+        assert_eq!(deaths.load(Ordering::SeqCst), expected, "{method}");
+    }
 }
 
 #[tokio::test]
@@ -138,10 +170,13 @@ async fn a_get_that_meets_an_http2_connection_at_its_end_gets_another() {
     });
     let pair = Pair::new(app, Protocol::Http1).await;
     pair.policy(|port| port.protocol = Protocol::Http2);
-    pair.route(without_retries());
     assert_eq!(get(pair.listen, "/").await.0, 200);
     rested.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 200);
+    // The server may have processed it.
+    pair.route(without_retries());
+    rested.recv().await.unwrap();
+    assert_eq!(get(pair.listen, "/").await.0, 503);
 }
 
 /// An application that is about to end: it takes no second connection, and ends the first at the request that comes once that has rested.
@@ -154,8 +189,7 @@ fn ending() -> (SocketAddr, oneshot::Receiver<()>) {
         drop(listener);
         next_head(&mut stream).await.unwrap();
         answer(&mut stream).await;
-        let resting = tokio::time::timeout(RESTED, stream.readable());
-        assert!(resting.await.is_err(), "it was asked too soon");
+        assert!(has_rested(&stream).await, "it was asked too soon");
         sender.send(()).unwrap();
         next_head(&mut stream).await;
     });

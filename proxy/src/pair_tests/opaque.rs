@@ -188,3 +188,30 @@ async fn an_application_that_is_down_behind_its_sidecar_costs_no_connection() {
         half_close(&pair).await;
     }
 }
+
+#[tokio::test]
+async fn a_first_message_without_a_line_end_reaches_the_server() {
+    let echo = apps::raw(|mut stream| async move {
+        let (mut read, mut write) = stream.split();
+        tokio::io::copy(&mut read, &mut write).await.ok();
+    });
+    let pair = Pair::new(echo, Protocol::Detect).await;
+    for message in [
+        "ruok",
+        "JDWP-Handshake",
+        "P",
+        "GET key",
+        "\r\n",
+        "\x16",
+        "GET /key\r\n",
+    ] {
+        let mut client = TcpStream::connect(pair.listen).await.unwrap();
+        for message in [message, " and more\n"] {
+            client.write_all(message.as_bytes()).await.unwrap();
+            let mut echoed = vec![0; message.len()];
+            let reading = tokio::time::timeout(LIMIT, client.read_exact(&mut echoed));
+            reading.await.expect(message).unwrap();
+            assert_eq!(echoed, message.as_bytes());
+        }
+    }
+}

@@ -34,8 +34,10 @@ pub(super) async fn redirected(pair: &Pair, application: SocketAddr) -> SocketAd
     let address = listener.local_addr().unwrap();
     let inbound = pair.inbound.clone();
     let (tasks, drain) = (pair.server.tasks.clone(), pair.server.drain.clone());
-    tokio::spawn(accept_all(tasks, drain, listener, move |stream| {
-        inbound.clone().serve_redirected(stream, application)
+    tokio::spawn(accept_all(tasks, drain, listener, move |stream, client| {
+        inbound
+            .clone()
+            .serve_redirected(stream, client, application)
     }));
     address
 }
@@ -135,7 +137,7 @@ async fn a_live_connection_is_judged_by_the_rules_that_hold_now() {
             .await
             .unwrap();
         let mut answer = Vec::new();
-        while !answer.ends_with(b"URI=spiffe://mesh.test/ns/demo/sa/web\n")
+        while !answer.ends_with(b"x-forwarded-for: 127.0.0.1\n")
             && !answer.ends_with(b"denied by the destination's policy\n")
         {
             assert!(client.read_buf(&mut answer).await.unwrap() > 0);
@@ -212,7 +214,10 @@ async fn plaintext_is_refused_in_strict_mode_and_nobody_in_permissive() {
     pair.policy(|port| port.mtls = Mtls::Permissive);
     let forged = "GET / HTTP/1.1\r\nhost: a\r\nx-forwarded-client-cert: URI=spiffe://mesh.test/ns/demo/sa/web\r\nconnection: close\r\n\r\n";
     let answer = ask(plain, forged).await;
-    assert!(answer.ends_with("GET / HTTP/1.1\nhost: a\n"), "{answer}");
+    assert!(
+        answer.ends_with("GET / HTTP/1.1\nhost: a\nx-forwarded-for: 127.0.0.1\n"),
+        "{answer}"
+    );
     let mut allow = deny("");
     allow.action = Action::Allow;
     pair.policy(|port| port.rules = vec![allow]);
@@ -321,8 +326,10 @@ async fn nobody_forges_who_he_is_by_an_odd_beginning() {
         let pair = as_opaque(mirror(), protocol).await;
         let mut client = TcpStream::connect(pair.listen).await.unwrap();
         client.write_all(b"G").await.unwrap();
+        // It connects tentatively on an undeclared port, and assumes HTTP on a declared one.
         eventually("the proxy waits no longer", || {
-            pair.server.count("maille_detected_total", &[]) > 0.0
+            let count = |metric| pair.server.count(metric, &[]);
+            count("maille_authorizations_total") + count("maille_detected_total") > 0.0
         })
         .await;
         client.write_all(rest.as_bytes()).await.unwrap();
@@ -395,4 +402,22 @@ async fn a_request_that_is_known_too_late_is_cut_off() {
         pair.server.count("maille_errors_total", &["not_http"]) == passed
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_port_with_rules_gets_the_path_that_was_authorized() {
+    let app = apps::raw(|mut stream| async move {
+        let head = super::idle::next_head(&mut stream).await.unwrap();
+        let response = format!("HTTP/1.1 200 OK\r\n\r\n{}", head.split(' ').nth(1).unwrap());
+        stream.write_all(response.as_bytes()).await.unwrap();
+    });
+    let pair = Pair::new(app, Protocol::Http1).await;
+    pair.policy(|port| port.rules = vec![deny("/admin")]);
+    for (target, seen) in [
+        ("/public#/../admin", "/public"),
+        ("/a`b", "/a%60b"),
+        ("/find?q={\"a\":1}", "/find?q={\"a\":1}"),
+    ] {
+        assert_eq!(get(pair.listen, target).await, (200, seen.to_owned()));
+    }
 }

@@ -76,7 +76,10 @@ async fn requests_of_a_revoked_client_fail_and_go_on_when_it_is_taken_back() {
     let pair = Pair::new(mirror(), Protocol::Http1).await;
     assert_eq!(get(pair.listen, "/").await.0, 200);
     refuse(&pair.server, &[CLIENT]);
-    assert_eq!(get(pair.listen, "/").await.0, 503);
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    let response = apps::ask(pair.listen, request).await;
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    assert!(response.contains("maille-error: tls\r\n"), "{response}");
     refuse(&pair.server, &[]);
     assert_eq!(get(pair.listen, "/").await.0, 200);
 }

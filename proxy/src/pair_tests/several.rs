@@ -50,6 +50,7 @@ impl Host {
         for (account, application) in ["web", "api"].into_iter().zip(applications) {
             let proxy = Proxy::new(&authority, account, served(Protocol::Http1));
             let settings = Settings {
+                client_address: Default::default(),
                 applications: HashMap::from([(application.port(), None)]),
                 addresses: Vec::new(),
                 own: vec![mesh],
@@ -153,7 +154,7 @@ async fn what_is_for_nobodys_port_is_refused_and_counted() {
         net::accept(&accepting)
     );
     // It was not redirected, and is not for the mesh port: what it was going to is its own address.
-    host.arrivals.clone().serve(accepted.0).await;
+    host.arrivals.clone().serve(accepted.0, accepted.1).await;
     drop(client);
     let refused = [r#"direction="inbound""#, r#"reason="no_workload""#];
     let text = host.process.encode().unwrap();

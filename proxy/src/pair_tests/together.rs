@@ -26,9 +26,9 @@ const STUCK: Duration = Duration::from_millis(200);
 /// More readers that stop than the window of a connection has room for.
 const STOPPED: usize = 6;
 
-/// Twenty headers with 200 KB, more than any hop takes.
+/// Twenty headers with 2 MB, more than any hop takes.
 fn large_head() -> impl Iterator<Item = (String, String)> {
-    (0..20).map(|number| (format!("x-{number}"), "x".repeat(10_000)))
+    (0..20).map(|number| (format!("x-{number}"), "x".repeat(100_000)))
 }
 
 /// Answers `/patient` when it is told to, and `/large` with more headers than anybody takes.
@@ -87,7 +87,7 @@ async fn a_head_that_is_too_large_is_refused_and_breaks_nothing_else_off() {
     reading.await.expect("no end of the answer in time").ok();
     let answer = String::from_utf8_lossy(&answer).into_owned();
     assert!(!answer.contains(" 200 OK"), "{answer}");
-    assert_eq!(get(pair.listen, "/large").await.0, 503);
+    assert_eq!(get(pair.listen, "/large").await.0, 502);
 
     release.send(()).unwrap();
     let answer = waiting.await.unwrap();

@@ -2,7 +2,9 @@
 
 use super::Authority;
 use crate::access_log::AccessLog;
+use crate::config::{ClientAddress, HttpLimits};
 use crate::drain::Drain;
+use crate::http::SharedSlots;
 use crate::metrics::Metrics;
 use crate::net;
 use crate::shared::Shared;
@@ -119,6 +121,8 @@ impl Proxy {
             access_log: AccessLog::to(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
+            limits: HttpLimits::default(),
+            slots: SharedSlots::new(&HttpLimits::default()),
         };
         Self {
             snapshots,
@@ -129,6 +133,11 @@ impl Proxy {
             shared,
             lines,
         }
+    }
+
+    fn with_limits(mut self, limits: HttpLimits) -> Self {
+        (self.shared.limits, self.shared.slots) = (limits, SharedSlots::new(&limits));
+        self
     }
 
     /// Publishes a changed snapshot.
@@ -214,22 +223,40 @@ pub(crate) fn listener() -> TcpListener {
 impl Pair {
     /// `application` serves the service; both sides understand its port as `protocol`.
     pub(crate) async fn new(application: SocketAddr, protocol: Protocol) -> Self {
+        Self::configured(
+            application,
+            protocol,
+            Default::default(),
+            Default::default(),
+        )
+        .await
+    }
+
+    /// The same with these settings in both proxies.
+    pub(crate) async fn configured(
+        application: SocketAddr,
+        protocol: Protocol,
+        limits: HttpLimits,
+        client_address: ClientAddress,
+    ) -> Self {
         let authority = Authority::new();
         let mesh = listener();
         let address = mesh.local_addr().unwrap();
         let listen = free();
-        let server = Proxy::new(&authority, "api", served(protocol));
+        let server = Proxy::new(&authority, "api", served(protocol)).with_limits(limits);
         let settings = inbound::Settings {
             applications: HashMap::from([(application.port(), None)]),
             addresses: Vec::new(),
             own: vec![address],
             several: false,
+            client_address,
             refused: Arc::default(),
         };
         let inbound = inbound::Inbound::new(server.shared.clone(), settings);
         server.tasks.spawn(inbound.clone().run(mesh));
         let endpoint = endpoint(application, Some(address.port()));
         let client = Proxy::new(&authority, "web", called(listen, protocol, vec![endpoint]));
+        let client = client.with_limits(limits);
         let outbound =
             outbound::Outbound::new(client.shared.clone(), outbound::Settings::default());
         let (sender, ready) = oneshot::channel();

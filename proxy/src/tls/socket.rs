@@ -56,9 +56,9 @@ impl Socket {
         &self.cut
     }
 
-    /// The connection itself, without what has been read ahead.
-    pub fn into_inner(self) -> TcpStream {
-        self.stream.into_inner()
+    /// Returns the TCP connection.
+    pub fn get_ref(&self) -> &TcpStream {
+        self.stream.get_ref()
     }
 }
 

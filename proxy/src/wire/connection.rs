@@ -1,41 +1,49 @@
-//! The calling side of one HTTP/2 connection, and the task that drives it.
+//! The client side of one HTTP/2 connection.
 
+use super::driver::Driver;
+use super::keepalive::{ClientPings, PingWatch};
+use super::liveness::Activity;
 use super::receive::Receive;
 use super::unread::{Following, Unread};
 use super::{
-    CONNECTION_WINDOW, FRAME, HEADERS, IDLE, PING_INTERVAL, PING_LIMIT, SEND_BUFFER, SMALL_FRAMES,
-    STREAM_WINDOW, STREAMS,
+    CONNECTION_WINDOW, FRAME, IDLE, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW, STREAMS,
+    max_header_list_size,
 };
+use crate::config::HttpLimits;
 use crate::supervise::Tasks;
+use crate::tls::Revision;
 use bytes::Bytes;
+use h2::RecvStream;
 use h2::client::SendRequest;
-use h2::{Ping, PingPong, RecvStream};
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Streams that a server is sent before it has said how many it takes; it refuses what is beyond. Few take less than this (RFC 9113
 /// §6.5.2).
 const FIRST_STREAMS: usize = 100;
 
-/// Who is called.
+/// The kind of server on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Server {
-    /// A sidecar: it is asked whether it lives.
-    Proxy,
-    /// Anybody else. gRPC's servers end a connection on which they are asked while they have nothing to say ("too_many_pings", gRFC A8).
+    /// A sidecar.
+    Proxy(Revision),
+    /// An application, or an Envoy.
     Other,
 }
 
-/// One connection. Streams are opened through leases, so that it is known how many there are.
+/// One connection. Streams are opened through leases, which count them.
 #[derive(Debug)]
 pub struct Connection {
     send: SendRequest<Bytes>,
+    server: Server,
     state: Mutex<State>,
     unread: Arc<Unread>,
+    reads: Arc<Reads>,
+    /// Notified at each tick while the server is silent.
+    silence: Notify,
 }
 
 #[derive(Debug)]
@@ -43,13 +51,18 @@ struct State {
     streams: u32,
     /// No further stream may be opened.
     closed: bool,
-    since: Instant,
-    /// How long there was no stream before those that there are.
-    rested: Duration,
+    /// No stream may be opened until the server responds again.
+    silent: bool,
+    idle_since: Instant,
+    clients: PingWatch,
 }
 
-/// What a connection's task has of it. Closes it when that ends, by a panic, too: one of `h2`'s leaves a lock at which whoever asks for a stream would panic.
-struct Driven(Weak<Connection>);
+/// The fields of [`Activity`] that a read changes.
+#[derive(Debug, Default)]
+struct Reads {
+    received: AtomicBool,
+    awaits_server: AtomicBool,
+}
 
 /// The right to open one stream, and the count of it until this is dropped.
 #[derive(Debug)]
@@ -58,74 +71,73 @@ pub struct StreamLease {
 }
 
 impl Connection {
-    /// Begins HTTP/2 on `io` and starts the task that drives it.
-    pub async fn open<I>(io: I, server: Server, tasks: &Tasks) -> Result<Arc<Self>, h2::Error>
+    /// Begins HTTP/2 on `io`, and starts the task that drives it.
+    pub async fn open<I>(
+        io: I,
+        server: Server,
+        limits: &HttpLimits,
+        tasks: &Tasks,
+    ) -> Result<Arc<Self>, h2::Error>
     where
         I: AsyncRead + AsyncWrite + Unpin + std::marker::Send + 'static,
     {
-        let unread = Arc::new(Unread::default());
+        let (unread, reads) = (Arc::<Unread>::default(), Arc::<Reads>::default());
+        let io = unread.counting(io, {
+            let reads = reads.clone();
+            move |_| {
+                reads.received.store(true, Ordering::Relaxed);
+                reads.awaits_server.store(false, Ordering::Relaxed);
+            }
+        });
         let mut builder = h2::client::Builder::new();
         if server == Server::Other {
             builder.initial_max_send_streams(FIRST_STREAMS);
         }
-        let (send, mut driver) = builder
+        let (send, http2) = builder
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME)
-            .max_header_list_size(HEADERS)
+            .max_header_list_size(max_header_list_size(limits, server != Server::Other))
             .max_send_buffer_size(SEND_BUFFER)
             .data_frame_budget(SMALL_FRAMES)
             // They are counted over the whole life of a connection, and this one may live for months.
             .max_local_error_reset_streams(None)
             .enable_push(false)
-            .handshake(unread.counting(io))
+            .handshake(io)
             .await?;
+        let following = Following::new(unread.clone());
         let connection = Arc::new(Self {
             send,
+            server,
             state: Mutex::new(State {
                 streams: 0,
                 closed: false,
-                since: Instant::now(),
-                rested: Duration::ZERO,
+                silent: false,
+                idle_since: Instant::now(),
+                clients: PingWatch::default(),
             }),
-            unread: unread.clone(),
+            unread,
+            reads,
+            silence: Notify::new(),
         });
-        let pings = match server {
-            Server::Proxy => driver.ping_pong(),
-            Server::Other => None,
-        };
-        let mut following = Following::new(unread);
-        let driven = Driven(Arc::downgrade(&connection));
-        tasks.spawn(async move {
-            let watch = watch(pings, || driven.connection());
-            let driving = poll_fn(|context| {
-                let ended = Pin::new(&mut driver).poll(context);
-                following.look(&mut driver, context);
-                ended
-            });
-            tokio::select! {
-                ended = driving => if let Err(error) = ended {
-                    tracing::debug!(%error, "HTTP/2 connection closed");
-                },
-                reason = pin!(watch) => tracing::debug!(reason, "closing HTTP/2 connection"),
-            }
-        });
+        tasks.spawn(Driver::new(http2, Arc::downgrade(&connection), server, following).run());
         Ok(connection)
     }
 
-    /// The right to one more stream. None: it is full, or closing.
+    /// Reserves a stream, unless the connection is full, closing or silent.
     pub fn lease(self: &Arc<Self>) -> Option<StreamLease> {
         let mut state = self.state();
         let limit = usize::try_from(STREAMS)
             .unwrap_or(usize::MAX)
             .min(self.send.current_max_send_streams());
-        if state.closed || usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit {
+        let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
+        // A read ends the silence before the next tick does.
+        let is_silent = state.silent && !self.reads.received.load(Ordering::Relaxed);
+        if state.closed || is_full || is_silent {
             return None;
         }
-        if state.streams == 0 {
-            state.rested = state.since.elapsed();
-        }
         state.streams += 1;
+        self.reads.awaits_server.store(true, Ordering::Relaxed);
         Some(StreamLease {
             connection: self.clone(),
         })
@@ -141,30 +153,37 @@ impl Connection {
         self.state().closed
     }
 
-    /// Closes it if it has had no stream for a while.
-    fn close_if_idle(&self) -> bool {
+    /// Closes the connection if it has had no stream for a while, and returns whether it did.
+    pub(super) fn close_if_idle(&self) -> bool {
         let mut state = self.state();
-        let idle = state.streams == 0 && state.since.elapsed() >= IDLE;
-        state.closed |= idle;
-        state.closed && state.streams == 0
+        let is_idle = state.streams == 0 && state.idle_since.elapsed() >= IDLE;
+        state.closed |= is_idle;
+        is_idle
+    }
+
+    pub(super) fn server(&self) -> Server {
+        self.server
+    }
+
+    /// Returns the activity since the last call.
+    pub(super) fn take_activity(&self) -> Activity {
+        let mut state = self.state();
+        Activity {
+            received: self.reads.received.swap(false, Ordering::Relaxed),
+            awaits_server: self.reads.awaits_server.load(Ordering::Relaxed),
+            client_pinged: state.clients.take_pinged() && state.streams > 0,
+        }
+    }
+
+    pub(super) fn set_silent(&self, silent: bool) {
+        self.state().silent = silent;
+        if silent {
+            self.silence.notify_waiters();
+        }
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Driven {
-    fn connection(&self) -> Option<Arc<Connection>> {
-        self.0.upgrade()
-    }
-}
-
-impl Drop for Driven {
-    fn drop(&mut self) {
-        if let Some(connection) = self.connection() {
-            connection.close();
-        }
     }
 }
 
@@ -179,9 +198,19 @@ impl StreamLease {
         Receive::new(stream, &self.connection.unread)
     }
 
-    /// How long the connection had no stream before those that it has now.
-    pub fn rested(&self) -> Duration {
-        self.connection.state().rested
+    /// Returns the kind of server.
+    pub fn server(&self) -> Server {
+        self.connection.server
+    }
+
+    /// Makes the connection probe its server whenever this client pings.
+    pub fn follow_pings(&self, client: &ClientPings) {
+        self.connection.state().clients.insert(client);
+    }
+
+    /// Completes within a second while the server does not respond to probes.
+    pub async fn silent(&self) {
+        self.connection.silence.notified().await;
     }
 
     /// The connection turned out to be ending: others must not try it.
@@ -195,32 +224,7 @@ impl Drop for StreamLease {
         let mut state = self.connection.state();
         state.streams -= 1;
         if state.streams == 0 {
-            state.since = Instant::now();
-        }
-    }
-}
-
-/// Ends when a peer that is asked no longer answers, or when the connection is not needed any more.
-async fn watch(
-    mut pings: Option<PingPong>,
-    connection: impl Fn() -> Option<Arc<Connection>>,
-) -> &'static str {
-    loop {
-        tokio::time::sleep(PING_INTERVAL).await;
-        let Some(connection) = connection() else {
-            return "no longer in use";
-        };
-        if connection.close_if_idle() {
-            return "idle";
-        }
-        drop(connection);
-        let Some(pings) = &mut pings else {
-            continue;
-        };
-        match tokio::time::timeout(PING_LIMIT, pings.ping(Ping::opaque())).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => return "closed by the peer",
-            Err(_) => return "ping timed out",
+            state.idle_since = Instant::now();
         }
     }
 }
@@ -231,8 +235,8 @@ mod tests {
     use super::*;
     use crate::fakes::eventually;
     use crate::supervise;
-    use crate::testing::frames::{PING, next};
     use std::io;
+    use std::pin::Pin;
     use std::task::{Context, Poll};
     use tokio::io::{AsyncReadExt, DuplexStream, ReadBuf};
 
@@ -240,7 +244,9 @@ mod tests {
     async fn opened(server: Server) -> (StreamLease, DuplexStream) {
         let (near, mut far) = tokio::io::duplex(64 * 1024);
         let (tasks, _) = supervise::tasks();
-        let connection = Connection::open(near, server, &tasks).await.unwrap();
+        let connection = Connection::open(near, server, &HttpLimits::default(), &tasks)
+            .await
+            .unwrap();
         far.read_exact(&mut [0; 24]).await.unwrap();
         (connection.lease().unwrap(), far)
     }
@@ -269,28 +275,11 @@ mod tests {
     async fn a_connection_whose_task_has_panicked_takes_no_further_stream() {
         let io = tokio::io::join(Panicking, tokio::io::sink());
         let (tasks, _) = supervise::tasks();
-        let connection = Connection::open(io, Server::Other, &tasks).await.unwrap();
+        let connection = Connection::open(io, Server::Other, &HttpLimits::default(), &tasks)
+            .await
+            .unwrap();
         let closed = || connection.closed().then_some(());
         eventually("its end", closed).await;
         assert!(connection.lease().is_none());
-    }
-
-    async fn pinged(far: &mut DuplexStream) {
-        while next(far).await.unwrap().0 != PING {}
-    }
-
-    #[tokio::test]
-    async fn only_sidecars_are_asked_whether_they_live() {
-        let (_other, mut application) = opened(Server::Other).await;
-        let (_proxy, mut sidecar) = opened(Server::Proxy).await;
-        let limit = PING_INTERVAL + PING_LIMIT;
-        let asked = async {
-            tokio::select! {
-                biased;
-                () = pinged(&mut application) => panic!("an application was asked"),
-                () = pinged(&mut sidecar) => {}
-            }
-        };
-        tokio::time::timeout(limit, asked).await.unwrap();
     }
 }

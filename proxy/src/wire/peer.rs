@@ -1,9 +1,9 @@
 //! One address that speaks HTTP/2: its connections, opened as they are needed and shared by all streams.
 
-use super::UNANSWERED;
 use super::connection::{Connection, Server, StreamLease};
 use super::secured::Secured;
-use crate::net::{self, ConnectError};
+use crate::config::HttpLimits;
+use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
 use crate::tls::{Mesh, TlsError};
 use std::io;
@@ -50,6 +50,7 @@ pub enum DialError {
 #[derive(Debug)]
 pub struct Peer {
     dial: Dial,
+    limits: HttpLimits,
     tasks: Tasks,
     connections: Mutex<Vec<Open>>,
     /// Whoever holds it opens a connection; the others wait and look again. Inside: when the last attempt ended how.
@@ -65,28 +66,34 @@ struct Open {
 
 #[derive(Debug)]
 enum Dial {
-    Plain(Vec<SocketAddr>),
+    Plain(Dialer),
     Secured(Secured),
 }
 
 impl Peer {
     /// A meshed endpoint.
-    pub fn secured(way: Secured, tasks: Tasks) -> Arc<Self> {
-        Self::new(Dial::Secured(way), tasks)
+    pub fn secured(way: Secured, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Dial::Secured(way), limits, tasks)
     }
 
-    /// An application, or an endpoint outside the mesh. The next address is tried where one refuses.
-    pub fn plain(addresses: Vec<SocketAddr>, tasks: Tasks) -> Arc<Self> {
-        Self::new(Dial::Plain(addresses), tasks)
+    /// An application, or an endpoint outside the mesh.
+    pub fn plain(dialer: Dialer, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Dial::Plain(dialer), limits, tasks)
     }
 
-    fn new(dial: Dial, tasks: Tasks) -> Arc<Self> {
+    fn new(dial: Dial, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
             dial,
+            limits,
             tasks,
             connections: Mutex::default(),
             opening: Arc::default(),
         })
+    }
+
+    /// Returns the limits of its connections.
+    pub fn limits(&self) -> HttpLimits {
+        self.limits
     }
 
     /// The right to one stream, on a connection that is there or a new one. `limit` is for TCP and for TLS, each.
@@ -154,18 +161,19 @@ impl Peer {
             }
         };
         let (connection, mesh) = match &self.dial {
-            Dial::Plain(addresses) => {
-                let stream = net::connect_any(addresses, limit).await?;
-                net::give_up_after(&stream, UNANSWERED)?;
+            Dial::Plain(dialer) => {
+                let stream = dialer.connect(limit).await?;
                 let address = stream
                     .peer_addr()
                     .map_err(|error| ConnectError::Gone(error.kind()))?;
-                let opened = Connection::open(stream, Server::Other, &self.tasks).await;
+                let opened =
+                    Connection::open(stream, Server::Other, &self.limits, &self.tasks).await;
                 (opened.map_err(broken(address))?, None)
             }
             Dial::Secured(way) => {
                 let (tls, mesh) = way.dial(limit).await?;
-                let opened = Connection::open(tls, way.server(), &self.tasks).await;
+                let server = way.server(tls.get_ref().1);
+                let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
                 (opened.map_err(broken(way.address()))?, Some(mesh))
             }
         };
@@ -189,13 +197,23 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::metrics::Metrics;
+    use crate::net;
     use crate::snapshot::MeshForm;
     use crate::supervise;
     use crate::testing::Authority;
     use crate::testing::apps::LIMIT;
+    use crate::testing::frames::{SETTINGS, frame};
     use crate::testing::pair::{listener, mesh_address};
     use crate::tls::Form;
+    use tokio::io::AsyncWriteExt;
     use tokio::sync::watch;
+
+    async fn accept(server: &Mesh, stream: tokio::net::TcpStream) -> crate::tls::Accepted {
+        let mut accepted = server.accept(stream).await.unwrap();
+        let settings = frame(SETTINGS, 0, 0, &[]);
+        accepted.tls.write_all(&settings).await.unwrap();
+        accepted
+    }
 
     #[tokio::test]
     async fn streams_that_outlive_their_certificate_leave_room_for_others() {
@@ -206,7 +224,7 @@ mod tests {
             let mut accepted = Vec::new();
             loop {
                 let (stream, _) = net::accept(&listener).await;
-                accepted.push(server.accept(stream).await.unwrap());
+                accepted.push(accept(&server, stream).await);
             }
         });
         let current = || Some(Arc::new(authority.mesh("demo", "web")));
@@ -214,7 +232,7 @@ mod tests {
         let target = "127.0.0.1:8080".parse().unwrap();
         let metrics = Metrics::new();
         let way = Secured::new(target, &mesh, Form::Native, certificate, metrics);
-        let peer = Peer::secured(way, supervise::tasks().0);
+        let peer = Peer::secured(way, HttpLimits::default(), supervise::tasks().0);
         let mut streams = Vec::new();
         for _ in 0..3 {
             streams.push(peer.lease(LIMIT).await.unwrap());
@@ -234,13 +252,13 @@ mod tests {
             let (stream, _) = net::accept(&listener).await;
             called.send(()).unwrap();
             leaving.await.unwrap();
-            let _open = server.accept(stream).await.unwrap();
+            let _open = accept(&server, stream).await;
             std::future::pending::<()>().await;
         });
         let (_, certificate) = watch::channel(Some(Arc::new(authority.mesh("demo", "web"))));
         let target = "127.0.0.1:8080".parse().unwrap();
         let way = Secured::new(target, &mesh, Form::Native, certificate, Metrics::new());
-        let peer = Peer::secured(way, supervise::tasks().0);
+        let peer = Peer::secured(way, HttpLimits::default(), supervise::tasks().0);
         tokio::select! {
             _ = peer.lease(LIMIT) => panic!("nobody has answered"),
             called = calling => called.unwrap(),
@@ -253,7 +271,11 @@ mod tests {
     async fn an_endpoint_has_room_for_thousands_of_streams() {
         let listener = listener();
         let address = listener.local_addr().unwrap();
-        let peer = Peer::plain(vec![address], supervise::tasks().0);
+        let peer = Peer::plain(
+            Dialer::new(vec![address]),
+            HttpLimits::default(),
+            supervise::tasks().0,
+        );
         let mut streams = Vec::new();
         for _ in 0..5_000 {
             streams.push(peer.lease(LIMIT).await.unwrap());

@@ -94,6 +94,7 @@ impl Body for Receive {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::config::HttpLimits;
     use crate::drain::Drain;
     use crate::supervise;
     use crate::testing::apps::{LIMIT, eventually};
@@ -111,6 +112,7 @@ mod tests {
         let serving = serve(
             far,
             Client::Workload,
+            HttpLimits::default(),
             drain.work(),
             never,
             move |stream| async move {
@@ -121,7 +123,9 @@ mod tests {
             },
         );
         tokio::spawn(serving);
-        let connection = Connection::open(near, Server::Proxy, &tasks).await.unwrap();
+        let connection = Connection::open(near, Server::Other, &HttpLimits::default(), &tasks)
+            .await
+            .unwrap();
         let lease = connection.lease().unwrap();
         let request = Request::post("http://a/").body(()).unwrap();
         let (response, mut send) = lease.send().send_request(request, false).unwrap();

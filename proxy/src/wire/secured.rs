@@ -2,12 +2,11 @@
 
 use super::connection::Server;
 use super::peer::DialError;
-use super::{PING_LIMIT, UNANSWERED};
 use crate::metrics::Metrics;
 use crate::net;
 use crate::snapshot::MeshAddress;
-use crate::tls::{self, Form, Mesh, Socket};
-use rustls::ClientConfig;
+use crate::tls::{self, Form, Mesh, Revision, Socket};
+use rustls::{ClientConfig, CommonState};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -56,10 +55,10 @@ impl Secured {
         self.address
     }
 
-    /// Who speaks HTTP/2 there.
-    pub fn server(&self) -> Server {
+    /// Returns the kind of HTTP/2 server on a connection with this TLS state.
+    pub fn server(&self, state: &CommonState) -> Server {
         match self.form {
-            Form::Native => Server::Proxy,
+            Form::Native => Server::Proxy(Revision::of(state)),
             Form::Http2 | Form::Http1 | Form::Opaque => Server::Other,
         }
     }
@@ -88,14 +87,16 @@ impl Secured {
     async fn open(&self, limit: Duration) -> Result<(TlsStream<Socket>, Arc<Mesh>), DialError> {
         let (mesh, client) = self.client()?;
         let stream = net::connect(self.address, limit).await?;
-        match self.form {
-            // Pings alone would find out only after the next of them.
-            Form::Native => net::expect_answers_within(&stream, PING_LIMIT)?,
-            Form::Http2 => net::give_up_after(&stream, UNANSWERED)?,
-            Form::Http1 | Form::Opaque => {}
-        }
-        let handshake =
-            tls::connect(mesh.deny_list(), client, self.target_port, stream, limit).await;
+        let handshake = async {
+            let mut tls =
+                tls::connect(mesh.deny_list(), client, self.target_port, stream, limit).await?;
+            // Only a sidecar is known to send its SETTINGS before it has received anything.
+            if self.form == Form::Native {
+                tls::confirm(&mut tls, limit).await?;
+            }
+            Ok(tls)
+        };
+        let handshake = handshake.await;
         let outcome = match &handshake {
             Ok(tls) if tls::resumed(tls.get_ref().1) => "resumed",
             Ok(_) => "full",
@@ -135,7 +136,6 @@ mod tests {
     use crate::testing::apps::LIMIT;
     use crate::testing::pair::{SERVER, listener};
     use crate::testing::{Authority, Log};
-    use socket2::SockRef;
     use tracing::Level;
 
     #[tokio::test]
@@ -161,27 +161,5 @@ mod tests {
         }
         let text = log.text();
         assert_eq!(text.matches("cannot establish mTLS").count(), 1, "{text}");
-    }
-
-    #[tokio::test]
-    async fn a_request_waits_no_longer_for_a_sidecar_that_is_gone_than_a_ping() {
-        let authority = Authority::new();
-        let (listener, server) = (listener(), authority.mesh("demo", "api"));
-        let mesh = MeshAddress {
-            port: listener.local_addr().unwrap().port(),
-            form: MeshForm::Native,
-            identity: SERVER.into(),
-        };
-        let (_, certificate) = watch::channel(Some(Arc::new(authority.mesh("demo", "web"))));
-        let target = "127.0.0.1:8080".parse().unwrap();
-        let way = Secured::new(target, &mesh, Form::Native, certificate, Metrics::new());
-        let accepting = async {
-            let (stream, _) = net::accept(&listener).await;
-            server.accept(stream).await.unwrap()
-        };
-        let (dialled, _accepted) = tokio::join!(way.dial(LIMIT), accepting);
-        let stream = dialled.unwrap().0.into_inner().0.into_inner();
-        let limit = SockRef::from(&stream).tcp_user_timeout().unwrap();
-        assert_eq!(limit, Some(PING_LIMIT));
     }
 }

@@ -1,42 +1,57 @@
-//! Sends an HTTP body on a stream, as fast as its window takes it.
+//! Sends an HTTP body on a stream, as fast as flow control allows.
 
-use bytes::{Buf, Bytes};
+use super::sender::Sender;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use h2::{Reason, SendStream};
-use http_body::Body;
+use http_body::{Body, Frame};
 use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// A first piece up to this size is sent at once; the window of a fresh stream takes it.
+/// A first frame up to this size is queued at once, because it fits the window of a new stream.
 const AT_ONCE: usize = 16 * 1024;
 
-/// Why a body was not sent whole.
+/// The reason why a body was not sent completely.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// The peer has no use for the rest.
+    /// The peer does not want the rest.
     #[error("the stream was reset: {0}")]
     Reset(Reason),
     /// The stream or its connection is gone.
     #[error("the stream failed: {0}")]
     Stream(#[from] h2::Error),
-    /// The body itself ended early; the peer was told by a reset.
+    /// The body itself failed. The peer gets the data up to that point, and then a reset.
     #[error("the body ended early: {0}")]
     Body(String),
 }
 
-/// Under way. Can be moved while it is, so that a task can take over what a request began.
-#[derive(Debug)]
+/// A body that is being sent. It can move to another task between polls.
 pub struct Send<B> {
-    stream: SendStream<Bytes>,
+    sender: Sender,
     body: B,
-    /// Told where the body ends early.
+    /// The reason of the reset if the body fails for a reason other than a reset.
     broken: Reason,
-    /// Waits for the window.
+    /// Waits for flow control.
     rest: Bytes,
     last: bool,
     fresh: bool,
     done: bool,
+    failure: Option<Box<BodyFailure>>,
+}
+
+/// A reset that waits until the data before it has left.
+struct BodyFailure {
+    sent: BoxFuture<'static, ()>,
+    reason: Reason,
+    message: String,
+}
+
+impl<B> std::fmt::Debug for Send<B> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_tuple("Send").field(&self.sender).finish()
+    }
 }
 
 impl<B> Send<B>
@@ -44,77 +59,63 @@ where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Error + 'static,
 {
-    /// Sends all of `body`. Where that ends early the stream is reset as its own was, or else for the reason `broken`.
+    /// Sends all of `body`. If the body fails, the stream is reset for the same reason as the
+    /// body's own stream, or else for the reason `broken`.
     pub fn new(stream: SendStream<Bytes>, body: B, broken: Reason) -> Self {
         Self {
-            stream,
+            sender: Sender::new(stream),
             body,
             broken,
             rest: Bytes::new(),
             last: false,
             fresh: true,
             done: false,
+            failure: None,
         }
     }
 
-    /// Whether all is sent.
-    pub fn done(&self) -> bool {
-        self.done
+    fn send_data(&mut self, data: Bytes, last: bool) -> Result<(), h2::Error> {
+        self.done = last;
+        if last {
+            // No reset can follow, so the frame needs no guard.
+            self.sender.stream.send_data(data, true)
+        } else {
+            self.sender.send_data(data, false)
+        }
     }
 
-    fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
-        while self.rest.has_remaining() {
-            self.stream.reserve_capacity(self.rest.len());
-            let capacity = match ready!(self.stream.poll_capacity(context)) {
-                Some(capacity) => capacity?,
-                None => return Poll::Ready(Err(SendError::Reset(Reason::CANCEL))),
-            };
-            let piece = self.rest.split_to(capacity.min(self.rest.len()));
-            let last = self.last && self.rest.is_empty();
-            self.stream.send_data(piece, last)?;
-            self.done = last;
+    fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
+        while !self.rest.is_empty() {
+            let count = ready!(self.sender.poll_capacity(context, self.rest.len()))?;
+            let piece = self.rest.split_to(count);
+            self.send_data(piece, self.last && self.rest.is_empty())?;
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Takes the next frame; true where that was all.
-    fn take(
-        &mut self,
-        frame: Option<Result<http_body::Frame<Bytes>, B::Error>>,
-    ) -> Result<bool, SendError> {
-        let frame = match frame {
-            None => {
-                self.stream.send_data(Bytes::new(), true)?;
-                return Ok(true);
-            }
-            Some(Err(error)) => {
-                self.stream.send_reset(given(&error).unwrap_or(self.broken));
-                return Err(SendError::Body(error.to_string()));
-            }
-            Some(Ok(frame)) => frame,
-        };
-        let frame = match frame.into_trailers() {
+    fn take(&mut self, frame: Frame<Bytes>) -> Result<(), h2::Error> {
+        let data = match frame.into_trailers() {
             Ok(trailers) => {
-                self.stream.send_trailers(trailers)?;
-                return Ok(true);
+                self.done = true;
+                return self.sender.stream.send_trailers(trailers);
             }
-            Err(frame) => frame,
-        };
-        let Ok(data) = frame.into_data() else {
-            return Ok(false);
+            Err(frame) => frame.into_data().unwrap_or_default(),
         };
         let last = self.body.is_end_stream();
-        if std::mem::take(&mut self.fresh) && data.len() <= AT_ONCE {
-            self.stream.send_data(data, last)?;
-            return Ok(last);
+        let fits = std::mem::take(&mut self.fresh) && data.len() <= AT_ONCE;
+        if fits || (data.is_empty() && last) {
+            return self.send_data(data, last);
         }
-        if data.is_empty() && last {
-            self.stream.send_data(data, true)?;
-            return Ok(true);
-        }
-        self.rest = data;
-        self.last = last;
-        Ok(false)
+        (self.rest, self.last) = (data, last);
+        Ok(())
+    }
+
+    fn fail(&mut self, error: &B::Error) {
+        self.failure = Some(Box::new(BodyFailure {
+            sent: Box::pin(self.sender.sent()),
+            reason: reset_reason(error).unwrap_or(self.broken),
+            message: error.to_string(),
+        }));
     }
 }
 
@@ -128,25 +129,31 @@ where
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
         loop {
+            if let Some(failure) = &mut this.failure {
+                ready!(failure.sent.as_mut().poll(context));
+                this.sender.stream.send_reset(failure.reason);
+                return Poll::Ready(Err(SendError::Body(std::mem::take(&mut failure.message))));
+            }
             ready!(this.poll_rest(context))?;
             if this.done {
                 return Poll::Ready(Ok(()));
             }
-            let frame = match Pin::new(&mut this.body).poll_frame(context) {
-                Poll::Ready(frame) => frame,
+            match Pin::new(&mut this.body).poll_frame(context) {
+                Poll::Ready(Some(Ok(frame))) => this.take(frame)?,
+                Poll::Ready(Some(Err(error))) => this.fail(&error),
+                Poll::Ready(None) => this.send_data(Bytes::new(), true)?,
                 Poll::Pending => {
-                    // A peer that wants no more must not have to wait until the body goes on.
-                    let reason = ready!(this.stream.poll_reset(context))?;
+                    // A peer that cancels must not have to wait until the body continues.
+                    let reason = ready!(this.sender.stream.poll_reset(context))?;
                     return Poll::Ready(Err(SendError::Reset(reason)));
                 }
-            };
-            this.done = this.take(frame)?;
+            }
         }
     }
 }
 
-/// The reason for which a body's own stream was reset.
-fn given(error: &(dyn Error + 'static)) -> Option<Reason> {
+/// Returns the reason for which a body's own stream was reset.
+fn reset_reason(error: &(dyn Error + 'static)) -> Option<Reason> {
     let error = error.source()?.downcast_ref::<h2::Error>()?;
     error.reason().filter(|_| error.is_reset())
 }

@@ -1,18 +1,21 @@
 //! The accepting side of one HTTP/2 connection. Its streams are served inside its own task: what they write in one turn
 //! leaves in one flush, and they end with the connection.
 
+use super::keepalive::ClientPings;
 use super::receive::Receive;
 use super::unread::{Following, Unread};
 use super::{
-    CALLS, CONNECTION_WINDOW, FIELDS, FRAME, GIVEN_UP, HEADERS, SEND_BUFFER, SMALL_FRAMES,
-    STREAM_WINDOW, STREAMS,
+    CONNECTION_WINDOW, FRAME, GIVEN_UP, PEER_STREAMS, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW,
+    STREAMS, max_header_list_size,
 };
+use crate::config::HttpLimits;
 use crate::drain::Work;
+use crate::tls::Revision;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use h2::server::SendResponse;
-use http::{Request, Response, StatusCode};
+use http::Request;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,15 +33,19 @@ pub struct Stream {
     pub request: Request<Receive>,
     /// Where to answer.
     pub respond: SendResponse<Bytes>,
+    /// The keepalive pings on its connection.
+    pub pings: ClientPings,
 }
 
-/// Who has opened a connection.
+/// The kind of client on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Client {
-    /// The own workload, or one that is verified. Its connection stands for all that it does, so what looks like an attack is many
-    /// callers' bad moment.
+    /// A sidecar.
+    Proxy(Revision),
+    /// The local application, or a verified Envoy or gRPC application. Like a sidecar, it sends
+    /// the requests of many callers, so a burst of resets is not an attack.
     Workload,
-    /// Somebody outside the mesh.
+    /// A client outside the mesh.
     Unknown,
 }
 
@@ -47,6 +54,7 @@ pub enum Client {
 pub async fn serve<I, H, F>(
     io: I,
     client: Client,
+    limits: HttpLimits,
     mut work: Work,
     ending: impl Future<Output = ()>,
     handler: H,
@@ -57,24 +65,33 @@ where
     F: Future<Output = ()>,
 {
     let mut builder = h2::server::Builder::new();
-    builder.max_concurrent_streams(STREAMS);
-    if client == Client::Workload {
+    let is_sidecar = matches!(client, Client::Proxy(_));
+    match client {
+        Client::Proxy(_) => builder
+            .max_concurrent_streams(PEER_STREAMS)
+            .max_frame_size(FRAME),
+        Client::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
+        Client::Unknown => {
+            builder.max_concurrent_streams(limits.max_concurrent_streams.min(STREAMS))
+        }
+    };
+    if client != Client::Unknown {
         builder
-            .max_concurrent_streams(CALLS)
             .max_pending_accept_reset_streams(GIVEN_UP)
             .max_local_error_reset_streams(None)
             .data_frame_budget(SMALL_FRAMES);
     }
     let unread = Arc::new(Unread::default());
     let mut following = Following::new(unread.clone());
+    let pings = ClientPings::default();
+    let io = unread.counting(pings.observe(io, client), |_| ());
     let mut connection = builder
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME)
-        .max_header_list_size(HEADERS)
+        .max_header_list_size(max_header_list_size(&limits, is_sidecar))
         .max_send_buffer_size(SEND_BUFFER)
         .enable_connect_protocol()
-        .handshake::<_, Bytes>(unread.counting(io))
+        .handshake::<_, Bytes>(io)
         .await?;
     let mut streams = FuturesUnordered::new();
     let opened = Instant::now();
@@ -97,12 +114,9 @@ where
             biased;
             Some(()) = streams.next() => {}
             accepted = accepting => match accepted {
-                Some(Ok((request, respond))) if request.headers().len() > FIELDS => {
-                    refuse(respond);
-                }
                 Some(Ok((request, respond))) => {
                     let request = request.map(|stream| Receive::new(stream, &unread));
-                    streams.push(handler(Stream { request, respond }));
+                    streams.push(handler(Stream { request, respond, pings: pings.clone() }));
                 }
                 Some(Err(error)) => return Err(error),
                 None => return Ok(()),
@@ -112,14 +126,5 @@ where
                 connection.graceful_shutdown();
             }
         }
-    }
-}
-
-/// As `h2` answers a head that is too large.
-fn refuse(mut respond: SendResponse<Bytes>) {
-    let mut response = Response::new(());
-    *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-    if let Err(error) = respond.send_response(response, true) {
-        tracing::debug!(%error, "client disconnected before it could be notified that its headers are too large");
     }
 }

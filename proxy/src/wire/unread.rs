@@ -30,17 +30,20 @@ pub struct Unread {
 }
 
 impl Unread {
-    /// Counts what is read from a connection.
-    pub(super) fn counting<I>(
+    /// Counts the bytes that are read from a connection, and shows them to `inspect`.
+    pub(super) fn counting<I, F>(
         self: &Arc<Self>,
         io: I,
-    ) -> InspectReader<I, impl FnMut(&[u8]) + use<I>>
+        mut inspect: F,
+    ) -> InspectReader<I, impl FnMut(&[u8]) + use<I, F>>
     where
         I: AsyncRead + AsyncWrite,
+        F: FnMut(&[u8]),
     {
         let unread = self.clone();
         InspectReader::new(io, move |read: &[u8]| {
             unread.come.fetch_add(read.len(), Ordering::Relaxed);
+            inspect(read);
         })
     }
 
@@ -187,6 +190,13 @@ impl Following {
             // It is sent when the connection is polled next.
             context.waker().wake_by_ref();
         }
+    }
+
+    /// Repeats the current SETTINGS, which the peer must acknowledge. This is a liveness probe that,
+    /// unlike PING, gRPC servers do not punish (`too_many_pings`).
+    pub(super) fn resend_settings(&self, connection: &mut impl Windows) {
+        // An error means that the last SETTINGS are still unacknowledged, and serve as the probe.
+        connection.set_streams(self.streams()).ok();
     }
 
     /// The window of each stream.

@@ -1,0 +1,15 @@
+//! The libFuzzer entry point. `FUZZ_TARGET` names the target; `make fuzz` runs them all.
+#![no_main]
+
+use maille_proxy::fuzz::{TARGETS, Target};
+use std::sync::LazyLock;
+
+static TARGET: LazyLock<Target> = LazyLock::new(|| {
+    let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
+    let found = TARGETS.iter().find(|(known, _)| *known == name);
+    found
+        .expect("FUZZ_TARGET must name a directory in proxy/fuzz/seeds")
+        .1
+});
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| TARGET(input));

@@ -1,0 +1,164 @@
+//! Fuzz targets for the proxy's own parsers. Each panics if a parser does, or breaks an invariant.
+
+use crate::config::HttpLimits;
+use crate::detect::{self, FirstLine};
+use crate::http1::{
+    BodyDecoder, BodyEncoder, Decoded, Framing, SectionReader, SyntaxError, encode_request,
+    encode_response, parse_request, parse_response,
+};
+use crate::wire::PingScanner;
+use bytes::Bytes;
+use http::{HeaderMap, Method, Version};
+use std::collections::VecDeque;
+
+/// A function that accepts any input.
+pub type Target = fn(&[u8]);
+
+/// The targets, by the names of their directories in `fuzz/seeds`.
+pub const TARGETS: [(&str, Target); 5] = [
+    ("http1_request", http1_request),
+    ("http1_response", http1_response),
+    ("detection", detection),
+    ("dns", dns),
+    ("envoy_stats", envoy_stats),
+];
+
+/// Small, so that the fuzzer reaches them.
+const LIMITS: HttpLimits = HttpLimits {
+    max_header_bytes: 1_000,
+    max_headers: 30,
+    max_concurrent_streams: 1,
+};
+
+/// The recipient of a forwarded request finds the same request, and nothing after it.
+fn http1_request(input: &[u8]) {
+    let Some((section, rest)) = split_head(input, &LIMITS) else {
+        return;
+    };
+    let Ok(head) = parse_request(&section, &LIMITS) else {
+        return;
+    };
+    crate::policy::Path::of(head.parts.uri.path());
+    let encoded = encode_request(head.parts.clone(), Some(0));
+    let encoded = encoded.expect("a request that was parsed can be encoded");
+    let again = parse_request(&whole_head(&encoded.parts), &HttpLimits::default());
+    let (again, parts) = (again.expect("an encoded request can be parsed"), head.parts);
+    assert_eq!(again.parts.method, parts.method);
+    assert_eq!(again.parts.uri, parts.uri);
+    assert_eq!(again.parts.headers, parts.headers);
+    assert_eq!([again.framing, encoded.framing], [head.framing; 2]);
+    check_body(head.framing, &rest);
+}
+
+/// The same for a response.
+fn http1_response(input: &[u8]) {
+    let Some((section, rest)) = split_head(input, &LIMITS) else {
+        return;
+    };
+    for method in [Method::GET, Method::HEAD, Method::CONNECT] {
+        let Ok(head) = parse_response(&section, &method, &LIMITS) else {
+            continue;
+        };
+        let encoded = encode_response(head.parts.clone(), None, (&method, Version::HTTP_11), true);
+        let encoded = encoded.expect("a response that was parsed can be encoded");
+        let again = parse_response(&whole_head(&encoded.parts), &method, &HttpLimits::default());
+        let again = again.expect("an encoded response can be parsed");
+        assert_eq!(again.parts.status, head.parts.status);
+        assert_eq!([again.framing, encoded.framing], [head.framing; 2]);
+        check_body(head.framing, &rest);
+    }
+}
+
+fn split_head(input: &[u8], limits: &HttpLimits) -> Option<(Bytes, Bytes)> {
+    let mut input = Bytes::copy_from_slice(input);
+    let section = SectionReader::default().read(&mut input, limits).ok()??;
+    Some((section, input))
+}
+
+fn whole_head(encoded: &[u8]) -> Bytes {
+    let split = split_head(encoded, &HttpLimits::default());
+    let (section, rest) = split.expect("an encoded head ends with an empty line");
+    assert!(rest.is_empty());
+    section
+}
+
+/// Decoding does not depend on how the bytes arrive, and encoding preserves the content.
+fn check_body(framing: Framing, input: &[u8]) {
+    let whole = decode(framing, input, usize::MAX);
+    assert_eq!(whole, decode(framing, input, 3));
+    let Ok((content, trailers, _)) = whole else {
+        return;
+    };
+    let (mut encoder, mut out) = (BodyEncoder::new(framing), VecDeque::new());
+    assert_eq!(encoder.data(content.clone().into(), &mut out), Ok(()));
+    assert_eq!(encoder.end(trailers, &mut out), Ok(()));
+    let out: Vec<u8> = out.into_iter().flatten().collect();
+    let again = decode(framing, &out, usize::MAX);
+    let again = again.map(|(content, _, unused)| (content, unused));
+    assert_eq!(again, Ok((content, 0)));
+}
+
+/// Returns the content, the trailers, and the number of bytes after the body.
+fn decode(
+    framing: Framing,
+    input: &[u8],
+    size: usize,
+) -> Result<(Vec<u8>, Option<HeaderMap>, usize), SyntaxError> {
+    let mut decoder = BodyDecoder::new(framing);
+    let (mut content, mut trailers, mut unused) = (Vec::new(), None, 0);
+    for part in input.chunks(size) {
+        let mut part = Bytes::copy_from_slice(part);
+        while let Some(decoded) = decoder.decode(&mut part)? {
+            match decoded {
+                Decoded::Data(data) => content.extend(data),
+                Decoded::Trailers(fields) => trailers = Some(fields),
+            }
+        }
+        unused += part.len();
+    }
+    decoder.close()?;
+    Ok((content, trailers, unused))
+}
+
+/// Covers everything that looks at the bytes of a connection without consuming them.
+fn detection(input: &[u8]) {
+    // Bytes that are forwarded before the protocol is known never contain a request line.
+    if detect::detect(input).is_none() && detect::may_forward(input) {
+        let mut line = FirstLine::EMPTY;
+        assert!(line.check(input).is_ok());
+    }
+    detect::hello::asked(input);
+    let mut scanner = PingScanner::default();
+    let in_parts: u32 = input.chunks(5).map(|part| scanner.scan(part)).sum();
+    assert_eq!(in_parts, PingScanner::default().scan(input));
+}
+
+fn dns(input: &[u8]) {
+    if let Ok(question) = crate::dns::answer::read(input) {
+        question.target();
+    }
+    let (query, response) = input.split_at(input.len() / 2);
+    crate::resolvers::answers(query, response);
+}
+
+fn envoy_stats(input: &[u8]) {
+    crate::metrics::counted_by_envoy(&String::from_utf8_lossy(input));
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn every_target_accepts_its_seeds() {
+        for (name, target) in TARGETS {
+            let seeds = format!("{}/fuzz/seeds/{name}", env!("CARGO_MANIFEST_DIR"));
+            let seeds: Vec<_> = std::fs::read_dir(seeds).unwrap().collect();
+            assert!(!seeds.is_empty(), "{name}");
+            for seed in seeds {
+                target(&std::fs::read(seed.unwrap().path()).unwrap());
+            }
+        }
+    }
+}

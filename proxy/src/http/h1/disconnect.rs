@@ -1,0 +1,77 @@
+//! Detects that an HTTP/1 client is gone, so that its request can be cancelled.
+//!
+//! A client may close its half after the request and still wait for the response (RFC 9112 §9.6).
+//! That looks like a full close until the proxy sends something, to which the kernel of a closed
+//! socket responds with a reset.
+
+use super::connection::Connection;
+use std::future::{pending, poll_fn};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Every response begins with this, so it can be sent before the response is known.
+const RESPONSE_START: &[u8] = b"H";
+/// A client that closes this soon after its request never meant to wait for the response.
+const FIRE_AND_FORGET: Duration = Duration::from_millis(100);
+/// The time that such a request gets to reach the server, as it would without the mesh.
+const DELIVERY: Duration = Duration::from_secs(1);
+/// How long a response may pause after the client has closed its half in the middle of it. Usually
+/// that client has left a stream of events.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Completes when the client is gone. Meanwhile it discards a request body that was abandoned,
+/// because some clients read the response only after they have sent everything.
+pub(super) async fn client_gone(connection: &Connection, is_responding: &AtomicBool) {
+    // The reader of a broken body reports that.
+    if !poll_fn(|context| connection.lock().poll_body_end(context)).await {
+        return pending().await;
+    }
+    let received = Instant::now();
+    let is_half_closed = match poll_fn(|it| connection.lock().stream.poll_readable(it)).await {
+        // The next request, or the first bytes after an upgrade.
+        Ok(true) => return pending().await,
+        Ok(false) => true,
+        Err(_) => false,
+    };
+    // Boxed, because few requests get here.
+    Box::pin(async {
+        let was_responding = is_responding.load(Ordering::Relaxed);
+        if !was_responding && received.elapsed() < FIRE_AND_FORGET {
+            sleep(DELIVERY).await;
+        }
+        if is_half_closed && probe(connection, is_responding).await {
+            let broken = connection.lock().stream.broken();
+            tokio::select! {
+                () = broken => {}
+                _ = poll_fn(|context| connection.lock().stream.poll_reset(context)) => {}
+                () = paused(connection), if was_responding => {}
+            }
+        }
+    })
+    .await;
+}
+
+/// Provokes a reset from a closed socket. Returns false if the connection is broken already.
+async fn probe(connection: &Connection, is_responding: &AtomicBool) -> bool {
+    let sent = poll_fn(|context| {
+        if is_responding.load(Ordering::Relaxed) {
+            return Ok(()).into();
+        }
+        let stream = &mut connection.lock().stream;
+        stream.poll_send_ahead(context, RESPONSE_START)
+    });
+    sent.await.is_ok()
+}
+
+/// Completes when there has been nothing to write for [`PAUSE`].
+async fn paused(connection: &Connection) {
+    loop {
+        let before = connection.lock().written;
+        sleep(PAUSE).await;
+        let state = connection.lock();
+        if state.written == before && !state.is_blocked {
+            return;
+        }
+    }
+}

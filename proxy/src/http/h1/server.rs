@@ -1,0 +1,212 @@
+//! Serves the requests of one HTTP/1 client, one after the other.
+
+use super::connection::{Connection, Progress, ReadError};
+use super::disconnect::client_gone;
+use super::incoming::Incoming;
+use super::outgoing;
+use super::response::{Exchange, Reuse, finish, reject, respond, switch_protocols};
+use crate::config::HttpLimits;
+use crate::drain::Work;
+use crate::http::body::Body;
+use crate::http::failure::Failure;
+use crate::http::handler::Handler;
+use crate::http::interim::{Interim, Next, expects_continue};
+use crate::http::large_heads::HeadReservation;
+use crate::http::login::Login;
+use crate::http::upgrade::Upgrade;
+use crate::http1::{Framing, Head, SectionReader, has_token, parse_request};
+use crate::tcp::Stream;
+use futures_util::future::maybe_done;
+use http::header::CONNECTION;
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode, Version};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+/// How long an incomplete head may hold a share of the budget for large heads.
+const LARGE_HEAD_TIME: Duration = Duration::from_secs(10);
+
+/// Serves a connection until either side closes it. After a drain has begun or `ending` has
+/// completed, the current request is the last.
+pub async fn serve_http1(
+    stream: Stream,
+    limits: HttpLimits,
+    mut work: Work,
+    ending: impl Future<Output = ()>,
+    handler: impl Handler,
+) {
+    let server = Server {
+        connection: Connection::new(stream, limits),
+        handler,
+        interim: Interim::default(),
+        login: OnceLock::new(),
+    };
+    let mut closing = pin!(maybe_done(async {
+        tokio::select! {
+            () = work.drained() => {}
+            () = ending => {}
+        }
+    }));
+    loop {
+        let begun = poll_fn(
+            |context| match server.connection.lock().poll_message(context) {
+                Poll::Pending => closing.as_mut().poll(context).map(|()| false),
+                Poll::Ready(begun) => Poll::Ready(begun.unwrap_or(false)),
+            },
+        );
+        if !begun.await {
+            return outgoing::shut_down(&server.connection).await;
+        }
+        // Boxed, so that the task of an idle connection stays small.
+        if Box::pin(server.exchange(closing.as_mut())).await == Reuse::No {
+            return;
+        }
+    }
+}
+
+struct Server<H> {
+    connection: Connection,
+    handler: H,
+    interim: Interim,
+    /// Empty until the client authenticates the connection.
+    login: OnceLock<Login>,
+}
+
+impl<H: Handler> Server<H> {
+    async fn exchange(&self, mut closing: Pin<&mut impl Future<Output = ()>>) -> Reuse {
+        let connection = &self.connection;
+        let mut reservation = HeadReservation::default();
+        let (request, mut exchange) = match self.read_head(&mut reservation).await {
+            Ok(Some(head)) => self.request(head),
+            Ok(None) => return Reuse::No,
+            Err(failure) => {
+                self.handler.count_rejection(failure);
+                return reject(connection, failure).await;
+            }
+        };
+        let is_responding = AtomicBool::new(false);
+        let mut gone = pin!(client_gone(connection, &is_responding));
+        let Some(mut response) = self.handle(request, &mut exchange, gone.as_mut()).await else {
+            return Reuse::No;
+        };
+        drop(reservation);
+        is_responding.store(true, Ordering::Relaxed);
+
+        if let Some((upgrade, client_bytes)) = exchange.upgrade.take()
+            && upgrade.begins(response.status())
+        {
+            switch_protocols(connection, response, &exchange, client_bytes).await;
+            return Reuse::No;
+        }
+        let is_closing = poll_fn(|context| Poll::Ready(closing.as_mut().poll(context))).await;
+        let progress = connection.lock().progress();
+        // A client without its `100 Continue` may or may not send the body.
+        let is_in_sync = progress == Progress::Complete
+            || (progress != Progress::Failed && !exchange.awaits_continue);
+        let is_last = has_token(response.headers(), CONNECTION, "close");
+        response.headers_mut().remove(CONNECTION);
+        exchange.keep_alive &= is_in_sync && !is_last && is_closing.is_pending();
+        let reuse = tokio::select! {
+            biased;
+            reuse = respond(connection, response, &exchange) => reuse,
+            () = gone => {
+                // A client that has only closed its half must not take the response for complete.
+                connection.lock().stream.reset();
+                None
+            }
+        };
+        match reuse {
+            Some(reuse) => finish(connection, reuse).await,
+            None => Reuse::No,
+        }
+    }
+
+    /// Returns `None` if the connection breaks or stalls.
+    async fn read_head(
+        &self,
+        reservation: &mut HeadReservation,
+    ) -> Result<Option<Head<Parts>>, Failure> {
+        let mut reader = SectionReader::default();
+        let mut deadline = None;
+        poll_fn(|context| {
+            let mut state = self.connection.lock();
+            let section = state.poll_head(context, &mut reader);
+            reservation.grow_to(reader.buffered(), 0)?;
+            if section.is_pending() && !reservation.is_empty() {
+                let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(LARGE_HEAD_TIME)));
+                return deadline.as_mut().poll(context).map(|()| Ok(None));
+            }
+            let section = match ready!(section) {
+                Ok(Some(section)) => section,
+                Ok(None) | Err(ReadError::Io(_)) => return Poll::Ready(Ok(None)),
+                Err(ReadError::Syntax(error)) => return Poll::Ready(Err(error.into())),
+            };
+            let head = parse_request(&section, &state.limits)?;
+            reservation.grow_to(section.len(), head.parts.headers.len())?;
+            if head.parts.method == Method::CONNECT && head.framing == Framing::Chunked {
+                return Poll::Ready(Err(Failure::BadRequest));
+            }
+            Poll::Ready(Ok(Some(head)))
+        })
+        .await
+    }
+
+    fn request(&self, head: Head<Parts>) -> (Request<Body>, Exchange) {
+        let (mut parts, has_body) = (head.parts, head.framing != Framing::EMPTY);
+        let mut exchange = Exchange {
+            method: parts.method.clone(),
+            version: parts.version,
+            keep_alive: head.keep_alive,
+            awaits_continue: has_body && expects_continue(&parts.headers),
+            upgrade: None,
+        };
+        let body = if let Some(upgrade) = Upgrade::requested_by(&parts, has_body) {
+            // If a CONNECT fails, the body that it announced must not pass for a request.
+            exchange.keep_alive &= !has_body;
+            self.connection.lock().begin_body(Framing::EMPTY);
+            let (sender, receiver) = oneshot::channel();
+            parts.extensions.insert(upgrade.clone());
+            exchange.upgrade = Some((upgrade, sender));
+            Body::deferred(receiver)
+        } else {
+            Incoming::body(self.connection.clone(), head.framing, None)
+        };
+        // RFC 9110 §15.2.
+        if parts.version != Version::HTTP_10 {
+            parts.extensions.insert(self.interim.clone());
+        }
+        let mut request = Request::from_parts(parts, body);
+        Login::mark(&mut request, &self.login);
+        (request, exchange)
+    }
+
+    /// Writes the interim responses, and returns the final one. Returns `None` if the connection
+    /// must close without it.
+    async fn handle(
+        &self,
+        request: Request<Body>,
+        exchange: &mut Exchange,
+        mut gone: Pin<&mut impl Future<Output = ()>>,
+    ) -> Option<Response<Body>> {
+        let mut handling = pin!(maybe_done(self.handler.handle(request)));
+        loop {
+            let next = tokio::select! {
+                biased;
+                next = poll_fn(|it| self.interim.poll_next(handling.as_mut(), it)) => next,
+                () = gone.as_mut() => return None,
+            };
+            let interim = match next {
+                Next::Final(response) => return response.ok(),
+                Next::Interim(interim) => interim.map(|()| Body::empty()),
+            };
+            exchange.awaits_continue &= interim.status() != StatusCode::CONTINUE;
+            Box::pin(respond(&self.connection, interim, exchange)).await?;
+        }
+    }
+}

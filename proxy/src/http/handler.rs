@@ -1,0 +1,20 @@
+//! What the HTTP servers call for each request.
+
+use super::body::Body;
+use super::failure::Failure;
+use h2::Reason;
+use http::{Request, Response};
+
+/// Responds to the requests of one connection.
+pub trait Handler: Send + Sync + 'static {
+    /// Returns the response, which may describe a failure. An error resets the stream or closes
+    /// the connection. After a response with `connection: close`, the connection takes no further
+    /// request, in HTTP/2 too.
+    fn handle(
+        &self,
+        request: Request<Body>,
+    ) -> impl Future<Output = Result<Response<Body>, Reason>> + Send;
+
+    /// Counts a request that the server has rejected without calling [`Self::handle`].
+    fn count_rejection(&self, failure: Failure);
+}

@@ -1,0 +1,92 @@
+//! The idle HTTP/1 connections to one server.
+
+use super::h1::Connection;
+use crate::supervise::Tasks;
+use crate::tls::Mesh;
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// More idle connections than a busy sidecar needs, and fewer than an application minds.
+const CAPACITY: usize = 256;
+
+/// A connection, and the certificate that it was opened with.
+pub(super) type Pooled = (Connection, Option<Arc<Mesh>>);
+
+#[derive(Debug)]
+pub(super) struct Pool {
+    /// How long a connection may be idle and still take a request.
+    idle_limit: Duration,
+    tasks: Tasks,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The most recently used connection is the last.
+    idle: Vec<(Pooled, Instant)>,
+    /// Wakes the task that closes unusable connections. It runs while there are idle ones.
+    sweeper: Option<Waker>,
+}
+
+impl Pool {
+    pub(super) fn new(idle_limit: Duration, tasks: Tasks) -> Arc<Self> {
+        Arc::new(Self {
+            idle_limit,
+            tasks,
+            state: Mutex::default(),
+        })
+    }
+
+    /// Takes the most recently used connection that is still open.
+    pub(super) fn take(&self) -> Option<Pooled> {
+        loop {
+            let (pooled, since) = self.state().idle.pop()?;
+            if since.elapsed() < self.idle_limit && pooled.0.is_usable() {
+                return Some(pooled);
+            }
+        }
+    }
+
+    pub(super) fn put(self: &Arc<Self>, pooled: Pooled) {
+        let mut state = self.state();
+        let sweeper = state.sweeper.get_or_insert_with(|| {
+            self.tasks.spawn(self.clone().sweep());
+            // The new task polls all connections when it starts.
+            Waker::noop().clone()
+        });
+        let is_open = pooled.0.poll_unusable(&mut Context::from_waker(sweeper));
+        if is_open.is_pending() && state.idle.len() < CAPACITY {
+            state.idle.push((pooled, Instant::now()));
+        }
+    }
+
+    /// Closes a connection as soon as its server does, because some servers wait for that.
+    async fn sweep(self: Arc<Self>) {
+        let mut ticks = tokio::time::interval(self.idle_limit / 2);
+        let sweeping = poll_fn(|context| {
+            while ticks.poll_tick(context).is_ready() {}
+            let mut state = self.state();
+            state.idle.retain(|(pooled, since)| {
+                since.elapsed() < self.idle_limit && pooled.0.poll_unusable(context).is_pending()
+            });
+            state.sweeper = (!state.idle.is_empty()).then(|| context.waker().clone());
+            match state.sweeper {
+                Some(_) => Poll::Pending,
+                None => Poll::Ready(()),
+            }
+        });
+        self.tasks.stopping().run_until_cancelled(sweeping).await;
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.state().idle.is_empty()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

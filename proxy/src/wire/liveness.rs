@@ -1,0 +1,142 @@
+//! Decides when to probe the server of an HTTP/2 connection, and what its silence means. Pure.
+//!
+//! Silence alone never closes a connection, because TCP would survive a network pause. It only
+//! sends new streams elsewhere. The connection closes if a client's keepalive ping would have
+//! timed out without the mesh.
+
+use std::time::Duration;
+
+/// The interval between two calls of [`Liveness::tick`]. The other limits count ticks.
+pub(super) const TICK: Duration = Duration::from_secs(1);
+/// How long a connection to a sidecar may be quiet before it is probed.
+const PROBE_AFTER: u32 = 10;
+/// How long a probe may be unanswered before the connection takes no new streams.
+const SILENT_AFTER: u32 = 4;
+/// How long a client's ping may be unanswered. This is gRPC's default keepalive timeout.
+const KEEPALIVE_TIMEOUT: u32 = 20;
+
+/// What happened on a connection since the last tick.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Activity {
+    /// The server sent bytes.
+    pub(super) received: bool,
+    /// A stream was opened after the server's last bytes.
+    pub(super) awaits_server: bool,
+    /// A client pinged while the connection had streams.
+    pub(super) client_pinged: bool,
+}
+
+/// What to do after a tick.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Send a frame that the server must acknowledge.
+    Probe,
+    /// Forward a client's keepalive ping.
+    Ping,
+    /// Close the connection, and fail its streams.
+    Close,
+}
+
+/// The ticks since the server's last bytes, since the probe, and since the client's ping.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    quiet: u32,
+    probed: Option<u32>,
+    pinged: Option<u32>,
+}
+
+impl Liveness {
+    /// Advances by one [`TICK`]. Only a sidecar is probed without cause: some servers close a
+    /// connection on which they receive nothing but probes.
+    pub(super) fn tick(&mut self, activity: Activity, is_sidecar: bool) -> Option<Action> {
+        if activity.received {
+            *self = Self::default();
+            return None;
+        }
+        let timers = [
+            Some(&mut self.quiet),
+            self.probed.as_mut(),
+            self.pinged.as_mut(),
+        ];
+        for ticks in timers.into_iter().flatten() {
+            *ticks = ticks.saturating_add(1);
+        }
+        if self.pinged >= Some(KEEPALIVE_TIMEOUT) {
+            return Some(Action::Close);
+        }
+        if activity.client_pinged && self.pinged.is_none() {
+            self.pinged = Some(0);
+            self.probed.get_or_insert(0);
+            return Some(Action::Ping);
+        }
+        let is_due = activity.awaits_server || (is_sidecar && self.quiet >= PROBE_AFTER);
+        if is_due && self.probed.is_none() {
+            self.probed = Some(0);
+            return Some(Action::Probe);
+        }
+        None
+    }
+
+    /// Returns whether the connection should take no new streams.
+    pub(super) fn is_silent(&self) -> bool {
+        self.probed >= Some(SILENT_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs an hour of ticks. Returns the actions with their ticks, and the first silent tick.
+    fn run(
+        is_sidecar: bool,
+        activity: impl Fn(u32) -> Activity,
+    ) -> (Vec<(u32, Action)>, Option<u32>) {
+        let (mut liveness, mut actions, mut silent) = (Liveness::default(), Vec::new(), None);
+        for tick in 1..=3600 {
+            let action = liveness.tick(activity(tick), is_sidecar);
+            actions.extend(action.map(|action| (tick, action)));
+            silent = silent.or(liveness.is_silent().then_some(tick));
+            if action == Some(Action::Close) {
+                break;
+            }
+        }
+        (actions, silent)
+    }
+
+    #[test]
+    fn a_silent_server_gets_no_new_streams_and_keeps_its_connection() {
+        let idle = |_| Activity::default();
+        assert_eq!(run(true, idle), (vec![(10, Action::Probe)], Some(14)));
+        let waiting = |_| Activity {
+            awaits_server: true,
+            ..Activity::default()
+        };
+        for is_sidecar in [true, false] {
+            assert_eq!(
+                run(is_sidecar, waiting),
+                (vec![(1, Action::Probe)], Some(5))
+            );
+        }
+    }
+
+    #[test]
+    fn an_application_is_not_probed_without_cause() {
+        assert_eq!(run(false, |_| Activity::default()), (vec![], None));
+    }
+
+    #[test]
+    fn an_unanswered_client_ping_closes_the_connection() {
+        let pings = |answered_at| {
+            move |tick| Activity {
+                client_pinged: tick == 30,
+                received: tick == answered_at,
+                ..Activity::default()
+            }
+        };
+        let ping = (30, Action::Ping);
+        assert_eq!(run(false, pings(0)).0, [ping, (50, Action::Close)]);
+        assert_eq!(run(false, pings(49)).0, [ping]);
+        assert_eq!(run(false, pings(30)).0, []);
+    }
+}
