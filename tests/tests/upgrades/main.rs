@@ -2,6 +2,7 @@
 //! released` builds from the git history.
 
 mod configuration;
+mod protocol;
 mod traffic;
 
 use std::time::Duration;

@@ -379,8 +379,8 @@ pub(super) const SETTINGS: &[Setting] = &[
     native_only!(
         "http-max-header-bytes",
         ["http", "maxHeaderBytes"],
-        |text| number(text, 8_192..=16_777_216),
-        "8192 to 16777216",
+        |text| number(text, 8_192..=4_194_304),
+        "8192 to 4194304",
         "1114112",
         "The maximum size of the headers of a request or response, in bytes."
     ),

@@ -52,8 +52,8 @@ fn only_annotated_fields_reach_the_configuration() {
 #[test]
 fn invalid_values_are_rejected_with_the_valid_ones() {
     for (name, value, expected) in [
-        ("http-max-header-bytes", "8191", "from 8192 to 16777216"),
-        ("http-max-header-bytes", "1Mi", "from 8192 to 16777216"),
+        ("http-max-header-bytes", "8191", "from 8192 to 4194304"),
+        ("http-max-header-bytes", "1Mi", "from 8192 to 4194304"),
         ("http-max-headers", "20001", "from 100 to 20000"),
         ("http-max-concurrent-streams", "0", "from 1 to 100000"),
         ("forwarded-for", "on", "use one of add, append, off"),

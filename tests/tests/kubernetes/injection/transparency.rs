@@ -5,6 +5,7 @@ mod other_webhook;
 mod probes;
 mod reapply;
 mod resources;
+mod source_address;
 
 use maille_tests::kubernetes::Kubernetes;
 use serde_json::{Value, json};
@@ -44,6 +45,7 @@ fn a_sidecar_does_not_change_how_kubernetes_treats_a_pod() -> anyhow::Result<()>
             reapply::check(cluster, "plain").await,
             other_webhook::check(cluster, "plain").await,
             probes::check(cluster, "plain").await,
+            source_address::check(cluster, "plain").await,
         ];
         let errors = results.into_iter().filter_map(Result::err);
         let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
