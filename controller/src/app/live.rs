@@ -38,16 +38,21 @@ pub(super) fn judge_trust(
     told(streams, away, state.mesh().roots_changed_at(), sees)
 }
 
-/// Of those that have a stream and those that have none, who is behind.
+/// Counts the proxies and lists those that lag. A proxy and its agent count as one.
 fn told(
     streams: Vec<Proxy>,
     absent: Vec<Proxy>,
     index: u64,
     sees: &dyn Fn(&str) -> bool,
 ) -> AwaitLiveResponse {
-    let clients = streams.len() + absent.len();
+    let with_agent = nodes_with_agent(streams.iter().chain(&absent));
+    let is_agent = |one: &Proxy| one.kind == NATIVE_AGENT && with_agent.contains(&one.node);
+    let clients = streams.iter().filter(|one| !is_agent(one)).count() + absent.len();
     let late = streams.into_iter().filter(|one| !one.has_taken(index));
-    let behind: Vec<Proxy> = late.chain(absent).collect();
+    let mut behind: Vec<Proxy> = late.chain(absent).collect();
+    let listed = nodes_with_agent(behind.iter());
+    // An agent's own rejection must stay visible, because it ends the wait.
+    behind.retain(|one| !is_agent(one) || !listed.contains(&one.node) || one.refuses(index));
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let all = count(behind.len());
     let (mut laggards, unseen): (Vec<Proxy>, Vec<Proxy>) =
@@ -63,6 +68,12 @@ fn told(
         unseen_refusals: count(refusals),
         silent_controllers: Vec::new(),
     }
+}
+
+/// Returns the nodes of the Envoys and gRPC applications, whose agents have their own streams.
+fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<String> {
+    let foreign = proxies.filter(|one| matches!(family(&one.kind), ENVOY_AGENT | GRPC_AGENTS));
+    foreign.map(|one| one.node.clone()).collect()
 }
 
 /// Whether waiting longer is of no use: somebody has refused it.
@@ -208,6 +219,24 @@ mod tests {
         ];
         let expected = vec!["x/z".to_owned(), "default/web-1".to_owned()];
         assert_eq!(behind(several), (3, expected));
+    }
+
+    #[test]
+    fn an_envoy_and_its_agent_count_as_one_proxy() {
+        let check = |envoy: u64, agent: u64, lagging: &[&str]| {
+            let envoy = Proxy {
+                kind: ENVOY_AGENT.to_owned(),
+                ..stream("x/y", envoy, "")
+            };
+            let streams = vec![stream("x/y", agent, ""), envoy];
+            let answer = told(streams, Vec::new(), 9, &|_| true);
+            let kinds: Vec<&str> = answer.laggards.iter().map(|one| &*one.kind).collect();
+            assert_eq!((answer.clients, answer.behind as usize), (1, lagging.len()));
+            assert_eq!(kinds, lagging);
+        };
+        check(9, 9, &[]);
+        check(8, 8, &[ENVOY_AGENT]);
+        check(9, 8, &[NATIVE_AGENT]);
     }
 
     #[test]
