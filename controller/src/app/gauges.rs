@@ -111,6 +111,21 @@ impl Collector for Gauges {
             ),
         ];
         encode(&mut encoder, &gauges)?;
+        if let Some(space) = self.0.disk_space() {
+            let disk = [
+                (
+                    "disk_free_bytes",
+                    "Free bytes on the file system of the data directory",
+                    space.free,
+                ),
+                (
+                    "disk_reserved_bytes",
+                    "Free bytes below which a leader rejects writes",
+                    space.reserve,
+                ),
+            ];
+            encode(&mut encoder, &disk)?;
+        }
         let issued = ConstCounter::new(state.issuance().count());
         let metric = encoder.encode_descriptor(
             "certificates_issued",

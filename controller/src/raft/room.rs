@@ -11,6 +11,7 @@ use super::network::in_time;
 use super::types::NodeId;
 use super::wire::{Wish, encode_wish};
 use super::{MemberStatus, Raft};
+use crate::store::space::Room;
 
 /// How long the leader's disk must have been nearly full: at the limit it is so again and again, as segments of the log come and go.
 const CROWDED_FOR: Duration = Duration::from_secs(5);
@@ -18,6 +19,11 @@ const CROWDED_FOR: Duration = Duration::from_secs(5);
 const LIMIT: Duration = Duration::from_secs(1);
 
 impl Raft {
+    /// Returns the free space of the data directory, if it can be read.
+    pub fn disk_space(&self) -> Option<Room> {
+        self.space().room().ok()
+    }
+
     /// Whether this controller's disk has room for writes.
     pub(super) fn has_room(&self) -> bool {
         self.space().room().is_ok_and(|room| room.is_enough())
