@@ -8,6 +8,7 @@ mod client_status;
 mod cluster;
 mod documents;
 mod families;
+mod health;
 mod listen;
 mod local;
 mod nodes;
@@ -18,7 +19,10 @@ mod rollouts;
 mod rotation;
 mod shared_read;
 mod server;
+mod strict_ports;
 mod tokens;
+mod unhealthy;
+mod unknown_identity;
 mod view;
 
 pub use author::{Author, Callers};

@@ -37,7 +37,7 @@ impl AuthorityCalls {
     }
 
     /// Whether this controller cannot sign.
-    pub(super) fn is_sealed(&self) -> bool {
+    fn is_sealed(&self) -> bool {
         *self.authority.standing().borrow() != Standing::Issuing
     }
 

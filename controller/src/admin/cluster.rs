@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
-    Member, MembersResponse, ReadState, RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk,
-    StatusResponse, TransferLeadershipRequest, TransferLeadershipResponse,
+    DiskSpace, Member, MembersResponse, ReadState, RemoveMemberRequest, RemoveMemberResponse,
+    SnapshotChunk, StateDigest, StatusResponse, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 
 use super::Author;
@@ -65,11 +66,24 @@ impl ClusterCalls for Cluster {
             applied: raft.applied,
             snapshot: raft.snapshot,
             purged: raft.purged,
-            mesh_hash: hex::encode(state.hash()),
             disk_bytes: raft.disk_bytes,
             ..StatusResponse::default()
         };
         Ok((status, state))
+    }
+
+    fn disk_space(&self) -> Option<DiskSpace> {
+        self.raft.disk_space().map(|space| DiskSpace {
+            free_bytes: space.free,
+            reserved_bytes: space.reserve,
+        })
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.raft.state_digest().map(|digest| StateDigest {
+            log_index: digest.entry,
+            sha256: hex::encode(digest.sha256),
+        })
     }
 
     async fn members(&self) -> Result<MembersResponse, Status> {

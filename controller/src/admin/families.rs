@@ -10,10 +10,10 @@ use futures_util::Stream;
 use tonic::{Status, async_trait};
 use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{
-    ApplyRequest, ApplyResponse, AwaitLiveResponse, DeleteRequest, DeleteResponse, GetRequest,
-    GetResponse, LoadsRequest, LoadsResponse, MembersResponse, Preview, ProxiesResponse,
-    RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk, StatusResponse,
-    TransferLeadershipRequest, TransferLeadershipResponse,
+    ApplyRequest, ApplyResponse, AwaitLiveResponse, DeleteRequest, DeleteResponse, DiskSpace,
+    GetRequest, GetResponse, LoadsRequest, LoadsResponse, MembersResponse, Preview,
+    ProxiesResponse, RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk, StateDigest,
+    StatusResponse, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 
 use super::Author;
@@ -46,9 +46,12 @@ pub trait Objects: Debug + Send + Sync + 'static {
 /// The Raft cluster.
 #[async_trait]
 pub trait ClusterCalls: Debug + Send + Sync + 'static {
-    /// This controller's view, and the state that it was made from. `sealed`, `streams`, `objects` and `resource_hashes` are
-    /// filled in by others.
+    /// Returns the Raft part of this controller's status, and the state that it describes.
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status>;
+    /// Returns the free space of the data directory, if it can be read.
+    fn disk_space(&self) -> Option<DiskSpace>;
+    /// Returns the latest periodic digest of the state.
+    fn state_digest(&self) -> Option<StateDigest>;
     /// Who belongs to it.
     async fn members(&self) -> Result<MembersResponse, Status>;
     /// Takes a member out.

@@ -8,7 +8,7 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 use xds_api::spiffe::SpiffeId;
 
-use super::Author;
+use super::{Author, unknown_identity};
 use crate::agreement::{Agreement, refusal_status};
 use crate::identity::{Authority, controller_identity, now};
 use crate::model::command::Unrevoke;
@@ -105,9 +105,13 @@ impl Revocations {
         // What was said before stands where this says the same.
         let agreed = state.mesh().revocations().get(&wanted.subject);
         let agreed = agreed.map_or(wanted, |agreed| Revocation::clone(agreed));
+        let unknown = unknown_identity::warning(&*self.agreement, &state, author, &agreed).await;
         Ok(api::RevokeResponse {
             index,
-            warnings: warnings(&state, &agreed),
+            warnings: unknown
+                .into_iter()
+                .chain(warnings(&state, &agreed))
+                .collect(),
             revocation: Some(view(&agreed)),
         })
     }

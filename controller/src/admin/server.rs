@@ -9,29 +9,32 @@ use xds_api::maille::v1::create_token_request::Purpose;
 use xds_api::maille::v1::{
     ApplyRequest, ApplyResponse, AuthorityRequest, AuthorityResponse, AwaitLiveRequest,
     AwaitLiveResponse, CreateTokenRequest, CreateTokenResponse, DeleteRequest, DeleteResponse,
-    GetRequest, GetResponse, IssuanceLogRequest, ListTokensRequest, ListTokensResponse,
-    LoadsRequest, LoadsResponse, MembersRequest, MembersResponse, MoveRolloutRequest,
-    MoveRolloutResponse, PreviewRequest, PreviewResponse, ProxiesRequest, ProxiesResponse,
-    RemoveMemberRequest, RemoveMemberResponse, RevocationsRequest, RevocationsResponse,
-    RevokeRequest, RevokeResponse, RevokeTokenRequest, RevokeTokenResponse, RotateRequest,
-    RotateResponse, RotationRequest, RotationResponse, SaveSnapshotRequest, StageRequest,
-    StageResponse, StatusRequest, StatusResponse, TransferLeadershipRequest,
-    TransferLeadershipResponse, UnrevokeRequest, UnrevokeResponse,
+    GetRequest, GetResponse, HealthRequest, HealthResponse, IssuanceLogRequest, ListTokensRequest,
+    ListTokensResponse, LoadsRequest, LoadsResponse, MembersRequest, MembersResponse,
+    MoveRolloutRequest, MoveRolloutResponse, PreviewRequest, PreviewResponse, ProxiesRequest,
+    ProxiesResponse, RemoveMemberRequest, RemoveMemberResponse, RevocationsRequest,
+    RevocationsResponse, RevokeRequest, RevokeResponse, RevokeTokenRequest, RevokeTokenResponse,
+    RotateRequest, RotateResponse, RotationRequest, RotationResponse, SaveSnapshotRequest,
+    StageRequest, StageResponse, StatusRequest, StatusResponse, StrictPortsRequest,
+    StrictPortsResponse, TransferLeadershipRequest, TransferLeadershipResponse,
+    UnhealthyServicesRequest, UnhealthyServicesResponse, UnrevokeRequest, UnrevokeResponse,
 };
 
 use super::authority::{AuthorityCalls, RecordStream};
 use super::families::{ChunkStream, Clients, ClusterCalls, Objects};
+use super::health::HealthCalls;
 use super::revocations::Revocations;
 use super::rights::{self, Right};
-use super::rollouts::{self, Rollouts};
+use super::rollouts::Rollouts;
 use super::rotation::Rotation;
 use super::shared_read::SharedRead;
 use super::tokens::Tokens;
-use super::{Author, Callers, documents};
+use super::unhealthy::UnhealthyServices;
+use super::{Author, Callers, documents, strict_ports};
 use crate::agreement::Agreement;
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
-use crate::model::{Kind, Name, ObjectKey, State};
+use crate::model::{Kind, Name, ObjectKey};
 use crate::peer_ca::Role;
 use crate::supervise::Stage;
 
@@ -59,6 +62,8 @@ pub struct AdminService {
     objects: Arc<dyn Objects>,
     cluster: Arc<dyn ClusterCalls>,
     clients: Arc<dyn Clients>,
+    health: HealthCalls,
+    unhealthy: UnhealthyServices,
     tokens: Tokens,
     revocations: Revocations,
     rollouts: Rollouts,
@@ -80,6 +85,12 @@ impl AdminService {
         Self {
             agreement: Arc::clone(agreement),
             newest: Arc::default(),
+            health: HealthCalls {
+                cluster: Arc::clone(&families.cluster),
+                clients: Arc::clone(&families.clients),
+                authority: families.authority.clone(),
+            },
+            unhealthy: UnhealthyServices::start(stage, agreement.state()),
             objects: families.objects,
             cluster: families.cluster,
             tokens: Tokens::new(Arc::clone(agreement)),
@@ -120,15 +131,6 @@ impl AdminService {
         author.must(right).await?;
         Ok(author)
     }
-}
-
-/// How many there are of each kind, and of registered instances.
-fn objects<M: FromIterator<(String, u64)>>(state: &State) -> M {
-    let kinds = Kind::ALL
-        .iter()
-        .map(|kind| (kind.name().to_owned(), state.mesh().count(*kind) as u64));
-    let instances = ("Instance".to_owned(), state.mesh().instances().len() as u64);
-    kinds.chain([instances]).collect()
 }
 
 #[async_trait]
@@ -205,18 +207,49 @@ impl Admin for AdminService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         self.permitted(&request, rights::SEE_CONTROLLERS).await?;
-        let (mut status, state) = self.cluster.status().await?;
-        status.sealed = self.authority.is_sealed();
-        status.streams = self.clients.streams();
-        status.objects = objects(&state);
-        status.rollout = rollouts::describe(&state);
-        status.resource_hashes = self
-            .clients
-            .resource_hashes(&state)
-            .await
-            .into_iter()
-            .collect();
-        Ok(Response::new(status))
+        self.health.status().await.map(Response::new)
+    }
+
+    async fn health(
+        &self,
+        request: Request<HealthRequest>,
+    ) -> Result<Response<HealthResponse>, Status> {
+        self.permitted(&request, rights::SEE_CONTROLLERS).await?;
+        let health = self.health.health(request.into_inner()).await;
+        health.map(Response::new)
+    }
+
+    async fn unhealthy_services(
+        &self,
+        request: Request<UnhealthyServicesRequest>,
+    ) -> Result<Response<UnhealthyServicesResponse>, Status> {
+        let right = rights::see(Kind::Service);
+        let author = self.callers.author(&request)?;
+        let only = request.into_inner().namespace;
+        let listed = if only.is_empty() {
+            let author = author.seeing(right).await?;
+            let includes = move |namespace: &str| author.sees(namespace);
+            self.unhealthy.list(includes).await
+        } else {
+            author.must_in(&only, right).await?;
+            let includes = move |namespace: &str| namespace == only;
+            self.unhealthy.list(includes).await
+        };
+        listed.map(Response::new)
+    }
+
+    async fn strict_ports(
+        &self,
+        request: Request<StrictPortsRequest>,
+    ) -> Result<Response<StrictPortsResponse>, Status> {
+        let right = rights::see(Kind::Service);
+        let author = self.callers.author(&request)?.seeing(right).await?;
+        let request = request.into_inner();
+        for port in request.service_ports.iter().chain(&request.workload_ports) {
+            author.must_in(&port.namespace, right).await?;
+        }
+        let state = self.agreement.state().borrow().clone();
+        strict_ports::find(state.mesh(), request).map(Response::new)
     }
 
     async fn members(

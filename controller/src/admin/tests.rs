@@ -66,6 +66,12 @@ impl ClusterCalls for Absent {
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status> {
         Ok((StatusResponse::default(), Arc::default()))
     }
+    fn disk_space(&self) -> Option<DiskSpace> {
+        None
+    }
+    fn state_digest(&self) -> Option<StateDigest> {
+        None
+    }
     async fn members(&self) -> Result<MembersResponse, Status> {
         absent()
     }

@@ -81,6 +81,11 @@ impl Comparison {
 }
 
 impl Raft {
+    /// Returns this controller's latest digest.
+    pub fn state_digest(&self) -> Option<proto::Digest> {
+        self.core()?.comparison.digest()
+    }
+
     /// Whether this controller follows, and has made another state of the log than the leader.
     pub fn differs(&self) -> bool {
         let core = self.core();

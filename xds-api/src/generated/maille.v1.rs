@@ -700,6 +700,199 @@ impl ::prost::Name for StatusResponse {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthRequest {
+    /// How long to wait for a quorum to confirm the leader, in milliseconds. 0: do not ask.
+    #[prost(uint32, tag = "1")]
+    pub quorum_timeout_millis: u32,
+}
+impl ::prost::Name for HealthRequest {
+    const NAME: &'static str = "HealthRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HealthRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HealthRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HealthResponse {
+    /// Without `resource_hashes`. Has `mesh_hash` only if the mesh is small enough to hash cheaply.
+    #[prost(message, optional, tag = "1")]
+    pub status: ::core::option::Option<StatusResponse>,
+    /// Whether a quorum confirmed the leader during this call.
+    #[prost(bool, tag = "2")]
+    pub has_quorum: bool,
+    /// Absent if the free space cannot be read.
+    #[prost(message, optional, tag = "3")]
+    pub disk: ::core::option::Option<DiskSpace>,
+    /// Why this controller cannot use the root key. Empty if it can, or has not tried yet.
+    #[prost(string, tag = "4")]
+    pub key_error: ::prost::alloc::string::String,
+    /// The latest periodic digest. Absent until the first one after a start.
+    #[prost(message, optional, tag = "5")]
+    pub digest: ::core::option::Option<StateDigest>,
+}
+impl ::prost::Name for HealthResponse {
+    const NAME: &'static str = "HealthResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HealthResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HealthResponse".into()
+    }
+}
+/// The file system of a controller's data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiskSpace {
+    #[prost(uint64, tag = "1")]
+    pub free_bytes: u64,
+    /// A leader rejects writes while less than this is free.
+    #[prost(uint64, tag = "2")]
+    pub reserved_bytes: u64,
+}
+impl ::prost::Name for DiskSpace {
+    const NAME: &'static str = "DiskSpace";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.DiskSpace".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.DiskSpace".into()
+    }
+}
+/// A digest of the whole state. All controllers take theirs after the same log entries.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateDigest {
+    #[prost(uint64, tag = "1")]
+    pub log_index: u64,
+    /// Hex.
+    #[prost(string, tag = "2")]
+    pub sha256: ::prost::alloc::string::String,
+}
+impl ::prost::Name for StateDigest {
+    const NAME: &'static str = "StateDigest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.StateDigest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.StateDigest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnhealthyServicesRequest {
+    /// Empty: all namespaces that the caller may view.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+}
+impl ::prost::Name for UnhealthyServicesRequest {
+    const NAME: &'static str = "UnhealthyServicesRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.UnhealthyServicesRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.UnhealthyServicesRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnhealthyServicesResponse {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// The first of them, as `<namespace>/<name>`. At most 100.
+    #[prost(string, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for UnhealthyServicesResponse {
+    const NAME: &'static str = "UnhealthyServicesResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.UnhealthyServicesResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.UnhealthyServicesResponse".into()
+    }
+}
+/// A port of a Service or of a workload.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedPort {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+}
+impl ::prost::Name for NamedPort {
+    const NAME: &'static str = "NamedPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NamedPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NamedPort".into()
+    }
+}
+/// At most 1,000 ports in total.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StrictPortsRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub service_ports: ::prost::alloc::vec::Vec<NamedPort>,
+    #[prost(message, repeated, tag = "2")]
+    pub workload_ports: ::prost::alloc::vec::Vec<NamedPort>,
+}
+impl ::prost::Name for StrictPortsRequest {
+    const NAME: &'static str = "StrictPortsRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.StrictPortsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.StrictPortsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StrictPortsResponse {
+    /// Whether any part of the mesh is in strict mode.
+    #[prost(bool, tag = "1")]
+    pub any_strict: bool,
+    /// One entry for each requested port that rejects plaintext.
+    #[prost(message, repeated, tag = "2")]
+    pub service_ports: ::prost::alloc::vec::Vec<StrictPort>,
+    #[prost(message, repeated, tag = "3")]
+    pub workload_ports: ::prost::alloc::vec::Vec<NamedPort>,
+}
+impl ::prost::Name for StrictPortsResponse {
+    const NAME: &'static str = "StrictPortsResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.StrictPortsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.StrictPortsResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StrictPort {
+    #[prost(message, optional, tag = "1")]
+    pub service: ::core::option::Option<NamedPort>,
+    /// The first endpoint of the Service that rejects plaintext.
+    #[prost(message, optional, tag = "2")]
+    pub workload: ::core::option::Option<NamedPort>,
+}
+impl ::prost::Name for StrictPort {
+    const NAME: &'static str = "StrictPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.StrictPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.StrictPort".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembersRequest {}
 impl ::prost::Name for MembersRequest {
     const NAME: &'static str = "MembersRequest";
@@ -1950,6 +2143,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("maille.v1.Admin", "MoveRollout"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns this controller's status with all hashes. It translates the whole mesh, so it is
+        /// expensive for a large one: use `Health` for monitoring.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -1966,6 +2161,75 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/maille.v1.Admin/Status");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns this controller's status and health. The cost does not grow with the mesh.
+        pub async fn health(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HealthRequest>,
+        ) -> std::result::Result<tonic::Response<super::HealthResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/maille.v1.Admin/Health");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Health"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the Services that have a port without a healthy endpoint.
+        pub async fn unhealthy_services(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnhealthyServicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UnhealthyServicesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/UnhealthyServices",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "UnhealthyServices"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports which of the given ports reject plaintext because of strict mTLS.
+        pub async fn strict_ports(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StrictPortsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StrictPortsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/StrictPorts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "StrictPorts"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn members(
@@ -2399,10 +2663,33 @@ pub mod admin_server {
             tonic::Response<super::MoveRolloutResponse>,
             tonic::Status,
         >;
+        /// Returns this controller's status with all hashes. It translates the whole mesh, so it is
+        /// expensive for a large one: use `Health` for monitoring.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Returns this controller's status and health. The cost does not grow with the mesh.
+        async fn health(
+            &self,
+            request: tonic::Request<super::HealthRequest>,
+        ) -> std::result::Result<tonic::Response<super::HealthResponse>, tonic::Status>;
+        /// Lists the Services that have a port without a healthy endpoint.
+        async fn unhealthy_services(
+            &self,
+            request: tonic::Request<super::UnhealthyServicesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UnhealthyServicesResponse>,
+            tonic::Status,
+        >;
+        /// Reports which of the given ports reject plaintext because of strict mTLS.
+        async fn strict_ports(
+            &self,
+            request: tonic::Request<super::StrictPortsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StrictPortsResponse>,
+            tonic::Status,
+        >;
         async fn members(
             &self,
             request: tonic::Request<super::MembersRequest>,
@@ -2891,6 +3178,137 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/Health" => {
+                    #[allow(non_camel_case_types)]
+                    struct HealthSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::HealthRequest>
+                    for HealthSvc<T> {
+                        type Response = super::HealthResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HealthRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::health(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HealthSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/UnhealthyServices" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnhealthyServicesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::UnhealthyServicesRequest>
+                    for UnhealthyServicesSvc<T> {
+                        type Response = super::UnhealthyServicesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnhealthyServicesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::unhealthy_services(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnhealthyServicesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/StrictPorts" => {
+                    #[allow(non_camel_case_types)]
+                    struct StrictPortsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::StrictPortsRequest>
+                    for StrictPortsSvc<T> {
+                        type Response = super::StrictPortsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StrictPortsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::strict_ports(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StrictPortsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -83,6 +83,9 @@ async fn whoever_has_no_right_is_refused_at_every_call_and_told_the_missing_one(
         preview(preview()) "create services.maille.dev in the namespace shop";
         stage(stage()) "create services.maille.dev in the namespace shop";
         status(StatusRequest {}) "get controllers.maille.dev in all namespaces";
+        health(HealthRequest::default()) "get controllers.maille.dev in all namespaces";
+        unhealthy_services(UnhealthyServicesRequest::default()) "get services.maille.dev in all namespaces";
+        strict_ports(StrictPortsRequest::default()) "get services.maille.dev in all namespaces";
         members(MembersRequest {}) "get controllers.maille.dev in all namespaces";
         remove_member(RemoveMemberRequest::default()) "delete controllers.maille.dev in all namespaces";
         transfer_leadership(TransferLeadershipRequest::default()) "update controllers.maille.dev in all namespaces";

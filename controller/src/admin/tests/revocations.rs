@@ -178,3 +178,35 @@ async fn join_tokens_that_a_revoked_administrator_has_made_are_named() {
     assert_eq!(again.warnings, Vec::<String>::new());
     site.supervisor.stop().await;
 }
+
+#[tokio::test]
+async fn a_mistyped_identity_is_revoked_with_a_warning_that_suggests_the_nearest() {
+    let site = site().await;
+    join(&site).await.unwrap();
+    let warnings = async |path: &str| {
+        let request = RevokeRequest {
+            subject: format!("spiffe://mesh.local/{path}"),
+            reason: "stolen".to_owned(),
+            ..RevokeRequest::default()
+        };
+        let request = from(request, holder("spiffe://mesh.local/admin/grace"));
+        let response = site.service.revoke(request).await.unwrap();
+        response.into_inner().warnings.join("\n")
+    };
+    let typo = warnings("ns/shop/sa/wbe").await;
+    let expected = "no certificate was ever issued to spiffe://mesh.local/ns/shop/sa/wbe; \
+                    did you mean spiffe://mesh.local/ns/shop/sa/web?";
+    assert!(typo.contains(expected), "{typo}");
+    let far = warnings("ns/payments/sa/ledger").await;
+    assert!(
+        far.contains("ever issued") && !far.contains("mean"),
+        "{far}"
+    );
+    assert_eq!(warnings("ns/shop/sa/web").await, "");
+
+    let admin = warnings("admin/grcae").await;
+    let expected = "did you mean spiffe://mesh.local/admin/grace?";
+    assert!(admin.contains(expected), "{admin}");
+    assert_eq!(warnings("admin/edsger").await, "");
+    site.supervisor.stop().await;
+}

@@ -1,0 +1,74 @@
+//! A controller's status and health.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::Status;
+use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
+
+use super::families::{Clients, ClusterCalls};
+use super::rollouts;
+use crate::identity::{Authority, Standing};
+use crate::model::{Kind, State};
+
+/// `Health` hashes a mesh of at most this many objects and instances, which takes a millisecond.
+/// The CLI asks for resource hashes only if it gets that hash; they then cost up to 15 MiB.
+const MAX_HASHED_OBJECTS: u64 = 1_000;
+
+/// Serves the `Status` and `Health` RPCs.
+#[derive(Debug, Clone)]
+pub(super) struct HealthCalls {
+    pub(super) cluster: Arc<dyn ClusterCalls>,
+    pub(super) clients: Arc<dyn Clients>,
+    pub(super) authority: Authority,
+}
+
+impl HealthCalls {
+    pub(super) async fn status(&self) -> Result<StatusResponse, Status> {
+        let (mut status, state) = self.status_without_hashes().await?;
+        status.mesh_hash = hex::encode(state.hash());
+        status.resource_hashes = self.clients.resource_hashes(&state).await;
+        Ok(status)
+    }
+
+    pub(super) async fn health(&self, request: HealthRequest) -> Result<HealthResponse, Status> {
+        // First, so that the status names the leader that the quorum has confirmed.
+        let timeout = Duration::from_millis(request.quorum_timeout_millis.into());
+        let has_quorum = !timeout.is_zero() && self.has_quorum(timeout).await;
+        let (mut status, state) = self.status_without_hashes().await?;
+        if status.objects.values().sum::<u64>() <= MAX_HASHED_OBJECTS {
+            status.mesh_hash = hex::encode(state.hash());
+        }
+        let key_error = match &*self.authority.standing().borrow() {
+            Standing::Sealed(reason) => reason.clone(),
+            Standing::Waiting | Standing::Issuing => String::new(),
+        };
+        Ok(HealthResponse {
+            status: Some(status),
+            has_quorum,
+            disk: self.cluster.disk_space(),
+            key_error,
+            digest: self.cluster.state_digest(),
+        })
+    }
+
+    async fn has_quorum(&self, timeout: Duration) -> bool {
+        let read = tokio::time::timeout(timeout, self.authority.agreement().read()).await;
+        matches!(read, Ok(Ok(_)))
+    }
+
+    async fn status_without_hashes(&self) -> Result<(StatusResponse, Arc<State>), Status> {
+        let (mut status, state) = self.cluster.status().await?;
+        let mesh = state.mesh();
+        let counts = Kind::ALL.map(|kind| (kind.name(), mesh.count(kind)));
+        let counts = counts.into_iter();
+        status.objects = counts
+            .chain([("Instance", mesh.instances().len())])
+            .map(|(name, count)| (name.to_owned(), count as u64))
+            .collect();
+        status.sealed = *self.authority.standing().borrow() != Standing::Issuing;
+        status.streams = self.clients.streams();
+        status.rollout = rollouts::describe(&state);
+        Ok((status, state))
+    }
+}

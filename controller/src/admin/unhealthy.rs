@@ -1,0 +1,177 @@
+//! An index of the Services that have a port without a healthy endpoint.
+//!
+//! The index follows the mesh by its differences, so a query never has to visit every Service.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tonic::Status;
+use xds_api::maille::v1::UnhealthyServicesResponse;
+
+use crate::model::{Change, Health, Kind, Mesh, Name, ObjectKey, State};
+use crate::supervise::Stage;
+
+/// Changes within this interval are indexed together. A query indexes the remainder itself.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// Services named in one response. An operator reads only the first few.
+const MAX_NAMES: usize = 100;
+/// Matching one label set takes a pass over the Services of its namespace. With more changed label
+/// sets than this, evaluating all of those Services is cheaper.
+const MAX_LABEL_SETS: usize = 32;
+
+type Labels = BTreeMap<String, String>;
+
+/// A handle to the index, which a background task keeps current.
+#[derive(Debug, Clone)]
+pub(super) struct UnhealthyServices {
+    index: Arc<Mutex<UnhealthyIndex>>,
+    states: watch::Receiver<Arc<State>>,
+}
+
+impl UnhealthyServices {
+    pub(super) fn start(stage: &Stage, states: watch::Receiver<Arc<State>>) -> Self {
+        let services = Self {
+            index: Arc::default(),
+            states,
+        };
+        let (follower, stopping) = (services.clone(), stage.stopping());
+        stage.task("index of unhealthy Services", async move {
+            stopping.run_until_cancelled(follower.follow()).await;
+        });
+        services
+    }
+
+    /// Lists the unhealthy Services in the namespaces that `includes` accepts.
+    pub(super) async fn list(
+        &self,
+        includes: impl Fn(&str) -> bool + Send + 'static,
+    ) -> Result<UnhealthyServicesResponse, Status> {
+        let services = self.clone();
+        let listed = tokio::task::spawn_blocking(move || services.updated().list(includes)).await;
+        listed.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    async fn follow(mut self) {
+        loop {
+            let services = self.clone();
+            let updated = tokio::task::spawn_blocking(move || drop(services.updated())).await;
+            if updated.is_err() || self.states.changed().await.is_err() {
+                return;
+            }
+            tokio::time::sleep(UPDATE_INTERVAL).await;
+        }
+    }
+
+    /// Locks the index and brings it up to date. Blocks.
+    fn updated(&self) -> MutexGuard<'_, UnhealthyIndex> {
+        let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.states.borrow().clone();
+        index.update(state.mesh());
+        index
+    }
+}
+
+#[derive(Debug, Default)]
+struct UnhealthyIndex {
+    /// The mesh that `by_namespace` describes.
+    mesh: Mesh,
+    by_namespace: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl UnhealthyIndex {
+    fn update(&mut self, mesh: &Mesh) {
+        for service in affected_services(&self.mesh, mesh) {
+            if is_unhealthy(mesh, &service) {
+                let names = self.by_namespace.entry(service.namespace).or_default();
+                names.insert(service.name);
+            } else if let Some(names) = self.by_namespace.get_mut(&service.namespace) {
+                names.remove(&service.name);
+                if names.is_empty() {
+                    self.by_namespace.remove(&service.namespace);
+                }
+            }
+        }
+        self.mesh = mesh.clone();
+    }
+
+    fn list(&self, includes: impl Fn(&str) -> bool) -> UnhealthyServicesResponse {
+        let mut response = UnhealthyServicesResponse::default();
+        let all = self.by_namespace.iter();
+        for (namespace, names) in all.filter(|(namespace, _)| includes(namespace)) {
+            response.count += names.len() as u64;
+            let shown = names.iter().take(MAX_NAMES - response.services.len());
+            let shown = shown.map(|name| format!("{namespace}/{name}"));
+            response.services.extend(shown);
+        }
+        response
+    }
+}
+
+fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
+    let Some(service) = mesh.services().get(name) else {
+        return false;
+    };
+    let spec = &service.object.spec;
+    // A Service that is only the parent of routes needs no endpoints: its backends have them.
+    let selects_nothing = || mesh.select(&name.namespace, &spec.selector).is_empty();
+    let is_only_a_parent = || {
+        let mut routes = mesh.attached(name).peekable();
+        let is_routed = routes.peek().is_some();
+        is_routed && selects_nothing() && !routes.any(|route| is_backend(mesh, route, name))
+    };
+    let lacks_endpoints = spec.ports.iter().any(|port| {
+        let endpoints = mesh.endpoints(name, port.port);
+        !endpoints.iter().any(|one| one.health == Health::Healthy)
+    });
+    lacks_endpoints && !is_only_a_parent()
+}
+
+fn is_backend(mesh: &Mesh, route: &ObjectKey, service: &Name) -> bool {
+    let rules = mesh.rules_of(route).into_iter();
+    let mut backends = rules.flat_map(|rule| rule.backend_refs);
+    backends.any(|backend| backend.service(&route.name) == *service)
+}
+
+/// Returns the Services whose health may differ between two meshes.
+fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
+    let mut services = BTreeSet::new();
+    let mut changed_labels = BTreeMap::<String, BTreeSet<Labels>>::new();
+    for change in old.diff(new) {
+        match change {
+            Change::Object(key) if key.kind() == Kind::Service => {
+                services.insert(key.name);
+            }
+            Change::Object(key) if key.kind().is_route() => {
+                let parents = old.parents_of(&key).iter().chain(new.parents_of(&key));
+                services.extend(parents.map(|parent| parent.service(&key.name)));
+            }
+            Change::Object(key) if key.kind() != Kind::Workload => {}
+            Change::Object(ObjectKey { name, .. }) | Change::Instance(name) => {
+                let labels = [old.merged_labels(&name), new.merged_labels(&name)];
+                let sets = changed_labels.entry(name.namespace).or_default();
+                sets.extend(labels);
+            }
+            // A revoked identity is no endpoint.
+            Change::Revocations => services.extend(new.services().keys().cloned()),
+            Change::Vip(_) | Change::Roots | Change::Level | Change::Incarnation => {}
+        }
+    }
+    for (namespace, sets) in changed_labels {
+        if sets.len() > MAX_LABEL_SETS {
+            let from = new.services().range(Name::new(namespace.as_str(), "")..);
+            let names = from.map(|(name, _)| name);
+            services.extend(names.take_while(|one| one.namespace == namespace).cloned());
+        } else {
+            for labels in sets {
+                let selecting = new.services_selecting(&namespace, &labels);
+                services.extend(selecting.into_iter().cloned());
+            }
+        }
+    }
+    services
+}
+
+#[cfg(test)]
+mod tests;
