@@ -74,12 +74,13 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Inject(args) => inject::inject(args, kubernetes).await,
         Command::Uninject(args) => inject::uninject(args).await,
 
-        Command::Check(args) if args.pre => check::before(kubernetes, printer).await,
+        Command::Check(args) if args.list => check::list(printer),
+        Command::Check(args) if args.pre => check::before(args, kubernetes, printer).await,
         Command::Check(args) => {
             let within = is_within.then_some(kubernetes);
             check::run(args, within, open, printer).await
         }
-        Command::Status(_) => status::run(&open().await?, printer).await,
+        Command::Status(args) => status::run(args, &open().await?, printer).await,
         Command::Members(args) => members::run(args, &open().await?, printer).await,
         Command::Apply(args) => apply::run(args, &open().await?, printer).await,
         Command::Diff(args) => diff::run(args, &open().await?, printer).await,

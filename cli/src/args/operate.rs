@@ -11,16 +11,20 @@ use super::objects::{Wait, span};
 /// `maille check`
 #[derive(Args, Debug)]
 pub struct Check {
+    /// List all checks without running them.
+    #[arg(long, conflicts_with_all = ["pre", "proxy", "wait"])]
+    pub list: bool,
     /// Run pre-installation checks on a Kubernetes cluster: version, permissions, storage and
     /// conflicts.
     #[arg(long, conflicts_with_all = ["proxy", "wait"])]
     pub pre: bool,
-    /// Also check Kubernetes pods for missing, unready or outdated sidecars, and for
-    /// NetworkPolicies that block mesh traffic.
+    /// Also check Kubernetes pods for missing, unready or outdated sidecars, for rejected pods, and
+    /// for blocked mesh traffic and metrics scrapes.
     #[arg(long)]
     pub proxy: bool,
-    /// Check only the pods in this namespace.
-    #[arg(short, long, value_name = "NAME", requires = "proxy")]
+    /// Check only the Services and pods in this namespace. With --pre, test whether it admits
+    /// sidecars.
+    #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
     /// How long controllers on Kubernetes may take to become ready, counted from their last
     /// installation, change or restart. After that, failures are reported immediately. A number
@@ -40,7 +44,12 @@ fn patience(text: &str) -> Result<Duration, String> {
 
 /// `maille status`
 #[derive(Args, Debug)]
-pub struct Status {}
+pub struct Status {
+    /// Compute the hashes that `-o wide`, `json` and `yaml` show, even for a mesh of more than
+    /// 1,000 objects. Each controller then translates the whole mesh, which takes time and memory.
+    #[arg(long)]
+    pub hashes: bool,
+}
 
 /// `maille members`
 #[derive(Args, Debug)]

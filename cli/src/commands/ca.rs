@@ -269,10 +269,8 @@ fn unread(status: &tonic::Status) -> Failure {
 
 /// The controllers' feature level; 0 where none says it.
 async fn level(cluster: &Cluster) -> u32 {
-    let answer = cluster.call(async |mut client| client.status(api::StatusRequest {}).await);
-    answer
-        .await
-        .map_or(0, |answer| answer.into_inner().feature_level)
+    let status = cluster.call(super::status::brief).await;
+    status.map_or(0, |status| status.feature_level)
 }
 
 /// Why the log of controllers at this feature level does not hold.

@@ -14,7 +14,7 @@ use crate::printer::{Printer, counted, say};
 use crate::readable;
 
 use super::documents;
-use super::proxies::say_silent;
+use super::proxies::{merge_previews, say_silent};
 
 /// Lines around a difference.
 const CONTEXT: usize = 3;
@@ -102,7 +102,8 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
 }
 
 fn report(answer: api::PreviewResponse) -> Report {
-    let preview = answer.preview.unwrap_or_default();
+    let mut preview = answer.preview.unwrap_or_default();
+    preview.clients = merge_previews(preview.clients);
     let mut resources: Vec<Resource> = preview.resources.iter().map(resource).collect();
     for client in &preview.clients {
         for place in &client.resources {

@@ -1,5 +1,7 @@
 //! `maille proxies`: every sidecar that any controller knows, who is behind, and what was refused.
 
+mod agents;
+
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
@@ -7,6 +9,8 @@ use crate::args::operate::Proxies;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, or_dash, say, time};
+
+pub(super) use agents::{merge_previews, merge_streams};
 
 /// A controller that has heard nothing of the others for so long says itself that it is cut off.
 const SILENCE_MILLIS: u64 = 30_000;
@@ -39,7 +43,8 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
     if let Some(doubt) = answer.state.as_ref().and_then(doubt) {
         say(&doubt);
     }
-    let mut proxies = answer.proxies.into_iter().map(proxy).collect::<Vec<_>>();
+    let proxies = merge_streams(answer.proxies).into_iter();
+    let mut proxies = proxies.map(proxy).collect::<Vec<_>>();
     if let Some(namespace) = &args.namespace {
         proxies.retain(|proxy| proxy.node.split('/').next() == Some(namespace));
         if proxies.is_empty() {

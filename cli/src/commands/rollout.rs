@@ -64,9 +64,7 @@ fn sequence(step: Step, share: u32) -> u64 {
 }
 
 async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
-    let answer = cluster
-        .call(async |mut client| Ok(client.status(api::StatusRequest {}).await?.into_inner()))
-        .await;
+    let answer = cluster.call(super::status::brief).await;
     let answer = answer
         .map_err(|status| Failure::from_status("cannot read the rollout status", &status, &[]))?;
     let views: Vec<View> = answer.rollout.into_iter().map(view).collect();

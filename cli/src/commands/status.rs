@@ -1,14 +1,19 @@
 //! `maille status`: what each controller says of itself and of the cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
+use crate::args::operate::Status as StatusArgs;
+use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::{Printer, Rows, or_dash, say};
+use crate::printer::{Format, Printer, Rows, or_dash, say};
+
+/// A controller that has heard from no leader or quorum for this long has missed an election.
+const MAX_SILENCE_MILLIS: u64 = 3_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,13 +41,23 @@ struct View {
     resource_hashes: BTreeMap<String, String>,
 }
 
-/// Asks every controller; at least one must answer.
-pub(super) async fn run(cluster: &Cluster, printer: Printer) -> Outcome {
+/// Queries every controller. At least one must respond.
+pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) -> Outcome {
+    let query = async |mut client: Client| {
+        if !args.hashes {
+            let status = brief(client.clone()).await?;
+            // The controller omits the mesh hash if the mesh is too large to hash cheaply.
+            if !printer.for_programs() || status.mesh_hash.is_empty() {
+                return Ok(status);
+            }
+        }
+        Ok(client.status(api::StatusRequest {}).await?.into_inner())
+    };
     let mut views = Vec::new();
     let mut silent: Option<Status> = None;
-    for answer in each(cluster).await {
+    for answer in each(cluster, query).await {
         match answer {
-            Ok(status) => views.push(view(status.into_inner())),
+            Ok(status) => views.push(view(status)),
             Err(status) => {
                 say(&format!("warning: {}", status.message()));
                 silent = Some(status);
@@ -55,17 +70,49 @@ pub(super) async fn run(cluster: &Cluster, printer: Printer) -> Outcome {
             "run `maille check` to find the cause, or pass --socket on a controller's host to bypass the network",
         ));
     }
+    if printer.format() != Format::Table && views.iter().any(|view| view.mesh_hash.is_empty()) {
+        say("hashes are omitted for a mesh of this size; pass --hashes to compute them");
+    }
     printer.result(&views, || table(&views))
 }
 
-/// The status of every controller, asked at the same time.
-pub(super) async fn each(cluster: &Cluster) -> Vec<Result<Response<api::StatusResponse>, Status>> {
-    let one = async |cluster: Cluster| {
-        cluster
-            .call_once(async |mut client| client.status(api::StatusRequest {}).await)
-            .await
-    };
+/// Runs a query on every controller concurrently.
+pub(super) async fn each<T>(
+    cluster: &Cluster,
+    query: impl AsyncFn(Client) -> Result<T, Status>,
+) -> Vec<Result<T, Status>> {
+    let one = async |cluster: Cluster| cluster.call_once(&query).await;
     futures_util::future::join_all(cluster.each().into_iter().map(one)).await
+}
+
+/// Reads a controller's status at a cost that does not depend on the size of the mesh.
+pub(super) async fn brief(client: Client) -> Result<api::StatusResponse, Status> {
+    let health = health(client, Duration::ZERO).await?;
+    Ok(health.into_inner().status.unwrap_or_default())
+}
+
+/// Reads a controller's health. For a controller without that RPC, derives it from the status.
+pub(super) async fn health(
+    mut client: Client,
+    quorum_timeout: Duration,
+) -> Result<Response<api::HealthResponse>, Status> {
+    let request = api::HealthRequest {
+        quorum_timeout_millis: u32::try_from(quorum_timeout.as_millis()).unwrap_or(u32::MAX),
+    };
+    match client.health(request).await {
+        Err(status) if status.code() == Code::Unimplemented => {}
+        result => return result,
+    }
+    let response = client.status(api::StatusRequest {}).await?;
+    Ok(response.map(|status| {
+        let silence = status.state.as_ref().map(|state| state.age_millis);
+        let is_recent = silence.is_some_and(|millis| millis < MAX_SILENCE_MILLIS);
+        api::HealthResponse {
+            has_quorum: is_recent && !status.leader.is_empty(),
+            status: Some(status),
+            ..api::HealthResponse::default()
+        }
+    }))
 }
 
 fn view(status: api::StatusResponse) -> View {
@@ -129,7 +176,7 @@ fn table(views: &[View]) -> Rows {
             view.disk_bytes.to_string(),
             view.feature_level.to_string(),
             crate::printer::yes_no(view.sealed).to_string(),
-            view.mesh_hash.chars().take(16).collect(),
+            or_dash(view.mesh_hash.get(..16).unwrap_or_default()),
         ]);
     }
     rows

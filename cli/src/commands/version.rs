@@ -56,10 +56,9 @@ pub(super) async fn run(
 
 async fn controllers(cluster: &Cluster) -> Vec<Controller> {
     let mut found = Vec::new();
-    for answer in status::each(cluster).await {
+    for answer in status::each(cluster, status::brief).await {
         match answer {
-            Ok(answer) => {
-                let status = answer.into_inner();
+            Ok(status) => {
                 let name = status.state.unwrap_or_default().controller;
                 found.push(Controller {
                     name,

@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use super::Finding;
+use super::{CheckId, Finding};
+use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 /// What Cilium's agents are told.
@@ -10,13 +11,13 @@ const CILIUM: &str = "/api/v1/namespaces/kube-system/configmaps/cilium-config";
 /// What Calico's are told.
 const CALICO: &str = "/apis/crd.projectcalico.org/v1/felixconfigurations/default";
 
-/// Nothing where there is no such network, and for whoever may not look.
-pub(super) async fn finding(kubernetes: &Kubernetes) -> Option<Finding> {
-    if let Ok(Some(settings)) = kubernetes.get(CILIUM).await {
-        return Some(of_cilium(&settings["data"]));
+/// Returns `None` if the cluster has neither Cilium nor Calico.
+pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Option<Finding>> {
+    if let Some(settings) = kubernetes.get(CILIUM).await? {
+        return Ok(Some(of_cilium(&settings["data"])));
     }
-    let settings = kubernetes.get(CALICO).await.ok().flatten()?;
-    Some(of_calico(&settings["spec"]))
+    let settings = kubernetes.get(CALICO).await?;
+    Ok(settings.map(|settings| of_calico(&settings["spec"])))
 }
 
 fn of_cilium(settings: &Value) -> Finding {
@@ -50,7 +51,7 @@ fn of_calico(settings: &Value) -> Finding {
 
 fn judge(network: &str, balances: bool, remedy: &str) -> Finding {
     Finding::new(
-        "services-seen",
+        CheckId::ServicesSeen,
         !balances,
         format!("{network} leaves load balancing to the sidecars"),
         format!(
@@ -69,7 +70,7 @@ mod tests {
     fn balancing_within_pods_is_a_failure_that_names_the_setting() {
         let check = |settings: Value, passed: bool| {
             let finding = of_cilium(&settings);
-            assert_eq!(finding.passed, passed, "{settings}");
+            assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding.detail.contains("socketLB.hostNamespaceOnly=true");
             assert_eq!(remedy, !passed, "{finding:?}");
         };
@@ -88,7 +89,7 @@ mod tests {
     fn calico_balances_within_pods_only_in_its_ebpf_mode() {
         let check = |settings: Value, passed: bool| {
             let finding = of_calico(&settings);
-            assert_eq!(finding.passed, passed, "{settings}");
+            assert_eq!(finding.passed(), passed, "{settings}");
             let remedy = finding
                 .detail
                 .contains("bpfConnectTimeLoadBalancing: Disabled");

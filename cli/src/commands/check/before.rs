@@ -7,11 +7,12 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::control_plane::is_ready;
-use super::{Finding, balancing, gateway_api, line, network, some, trial};
+use super::finding::some;
+use super::{CheckId, Finding, balancing, gateway_api, line, network, pods, trial};
 use crate::args::ClusterReach;
 use crate::chart::Manifest;
 use crate::commands::{install, pod};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
 /// The first minor version in which a container can be had to wait before it stops (`preStop.sleep`).
@@ -37,99 +38,115 @@ const PATHS: [&str; 6] = [
     install::CONTROLLERS,
     "/api/v1/nodes",
 ];
+/// Positions in `PATHS`.
+const NAMESPACES: usize = 1;
+const NODES: usize = 5;
 
 /// What a list of objects says about a cluster.
 type Judge<'a> = &'a dyn Fn(&[Value]) -> Finding;
 
-pub(super) async fn findings(reach: &ClusterReach) -> Outcome<Vec<Finding>> {
+/// Runs the checks. `only` limits those about namespaces and pods to one namespace.
+pub(super) async fn findings(reach: &ClusterReach, only: Option<&str>) -> Outcome<Vec<Finding>> {
     let kubernetes = Kubernetes::open(reach).await?;
-    // Whoever does not answer this answers nothing.
+    // If this request fails, all others would too.
     let (version, time) = kubernetes.version().await?;
-    let mut findings = vec![
-        new_enough(&version),
-        rights(&kubernetes, &reach.control_plane_namespace).await?,
-    ];
-    let lists = join_all(PATHS.iter().map(|path| kubernetes.list(path))).await;
+    let rights = rights(&kubernetes, &reach.control_plane_namespace).await;
+    let mut findings = vec![new_enough(&version), Finding::of(CheckId::Rights, rights)];
+    let mut lists = join_all(PATHS.iter().map(|path| kubernetes.list(path))).await;
+    if let (Some(only), Ok(namespaces)) = (only, &mut lists[NAMESPACES]) {
+        if let Some(problem) = pods::absent(only, namespaces) {
+            return Err(Failure::new(Exit::NotFound, problem));
+        }
+        namespaces.retain(|namespace| name(namespace) == only);
+    }
     findings.extend(judged(&lists, time));
-    let nodes = lists.last().and_then(|nodes| nodes.as_deref().ok());
-    findings.extend(domain(&kubernetes, nodes.unwrap_or_default()).await);
-    let namespace = Kubernetes::namespace(reach).await?;
+    findings.push(match &lists[NODES] {
+        Ok(nodes) => or_unknown(CheckId::ClusterDomain, domain(&kubernetes, nodes).await),
+        Err(failure) => Finding::unknown(CheckId::ClusterDomain, &line(failure)),
+    });
+    let namespace = match only {
+        Some(only) => only.to_owned(),
+        None => Kubernetes::namespace(reach).await?,
+    };
     let trial = trial::finding(&kubernetes, &namespace).await;
-    findings.push(looked("sidecars-allowed", trial));
-    let openshift = kubernetes.get(OPENSHIFT).await.ok().flatten();
-    findings.extend(openshift.map(|_| on_openshift()));
+    findings.push(or_unknown(CheckId::SidecarsAllowed, trial));
+    let openshift = kubernetes.get(OPENSHIFT).await.transpose();
+    let openshift = openshift.map(|found| found.map(|_| on_openshift()));
+    findings.extend(openshift.map(|result| or_unknown(CheckId::OpenShift, result)));
     let routes = gateway_api::finding(&kubernetes, &reach.control_plane_namespace).await;
-    findings.push(looked("gateway-api", routes));
-    findings.push(looked("network-policies", policies(&kubernetes).await));
-    let balancing = balancing::finding(&kubernetes).await;
-    findings.extend(balancing.map(Finding::or_warning));
+    findings.push(or_unknown(CheckId::GatewayApi, routes));
+    let policies = policies(&kubernetes, only).await;
+    findings.push(or_unknown(CheckId::NetworkPolicies, policies));
+    let balancing = balancing::finding(&kubernetes).await.transpose();
+    findings.extend(balancing.map(|result| or_unknown(CheckId::ServicesSeen, result).or_warning()));
     Ok(findings)
 }
 
-/// What came of a look.
-fn looked(name: &'static str, found: Outcome<Finding>) -> Finding {
-    found.unwrap_or_else(|failure| unsettled(name, &failure))
-}
-
-/// A look that failed says nothing against the cluster.
-fn unsettled(name: &'static str, failure: &Failure) -> Finding {
-    Finding::failed(name, line(failure)).or_warning()
+/// A failed query does not show that the cluster is unfit, so it does not fail the command.
+fn or_unknown(id: CheckId, result: Outcome<Finding>) -> Finding {
+    result.unwrap_or_else(|failure| Finding::unknown(id, &line(&failure)))
 }
 
 /// What the lists at `PATHS` say, one after the other.
 fn judged(lists: &[Outcome<Vec<Value>>], time: Option<Timestamp>) -> Vec<Finding> {
-    let judges: [&[(&'static str, Judge<'_>)]; PATHS.len()] = [
-        &[("storage", &storage)],
-        &[("pod-security", &pod_security)],
-        &[("other-meshes", &other_meshes)],
-        &[("clocks", &|leases| clocks(leases, time, Timestamp::now()))],
-        &[("not-installed", &not_installed)],
+    let judges: [&[(CheckId, Judge<'_>)]; PATHS.len()] = [
+        &[(CheckId::Storage, &storage)],
+        &[(CheckId::PodSecurity, &pod_security)],
+        &[(CheckId::OtherMeshes, &other_meshes)],
+        &[(CheckId::ClusterClocks, &|leases| {
+            clocks(leases, time, Timestamp::now())
+        })],
+        &[(CheckId::NotInstalled, &not_installed)],
         &[
-            ("node-versions", &node_versions),
-            ("architectures", &architectures),
+            (CheckId::NodeVersions, &node_versions),
+            (CheckId::Architectures, &architectures),
         ],
     ];
     let mut findings = Vec::new();
     for (judges, list) in judges.into_iter().zip(lists) {
-        for &(name, judge) in judges {
+        for &(id, judge) in judges {
             findings.push(match list {
                 Ok(list) => judge(list),
-                Err(failure) => unsettled(name, failure),
+                Err(failure) => Finding::unknown(id, &line(failure)),
             });
         }
     }
     findings
 }
 
-/// Asks a node where services have their names; nothing where nobody may look.
-async fn domain(kubernetes: &Kubernetes, nodes: &[Value]) -> Option<Finding> {
-    let node = name(nodes.iter().find(|node| is_ready(node))?);
-    let settings = format!("/api/v1/nodes/{node}/proxy/configz");
-    let settings = kubernetes.get(&settings).await.ok().flatten()?;
-    judged_domain(settings["kubeletconfig"]["clusterDomain"].as_str()?)
+/// Reads the cluster domain from the configuration of a kubelet.
+async fn domain(kubernetes: &Kubernetes, nodes: &[Value]) -> Outcome<Finding> {
+    let Some(node) = nodes.iter().find(|node| is_ready(node)) else {
+        return Ok(Finding::unknown(CheckId::ClusterDomain, "no node is ready"));
+    };
+    let settings = format!("/api/v1/nodes/{}/proxy/configz", name(node));
+    let settings = kubernetes.get(&settings).await?.unwrap_or_default();
+    let domain = settings["kubeletconfig"]["clusterDomain"].as_str();
+    Ok(judged_domain(domain.unwrap_or_default()))
 }
 
-/// A kubelet that leaves names to others knows none.
-fn judged_domain(domain: &str) -> Option<Finding> {
+fn judged_domain(domain: &str) -> Finding {
     let domain = domain.trim_end_matches('.');
     if domain.is_empty() {
-        return None;
+        return Finding::unknown(CheckId::ClusterDomain, "the kubelet reports no domain");
     }
     let finding = Finding::new(
-        "cluster-domain",
+        CheckId::ClusterDomain,
         domain == DOMAIN,
         format!("the cluster domain is {domain}"),
         format!(
             "the cluster domain is {domain}, so the controllers' names under {DOMAIN} would not resolve; install with --set clusterDomain={domain}"
         ),
     );
-    Some(finding.or_warning())
+    finding.or_warning()
 }
 
-async fn policies(kubernetes: &Kubernetes) -> Outcome<Finding> {
-    let policies = "/apis/networking.k8s.io/v1/networkpolicies";
-    let policies = kubernetes.list(policies).await?;
-    let pods = kubernetes.list("/api/v1/pods").await?;
+async fn policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<Finding> {
+    let policies = pods::path("/apis/networking.k8s.io/v1", only, "networkpolicies");
+    let policies = kubernetes.list(&policies).await?;
+    let pods = kubernetes
+        .list(&pods::path("/api/v1", only, "pods"))
+        .await?;
     let pods: Vec<&Value> = pods.iter().filter(|pod| may_get_sidecar(pod)).collect();
     Ok(network::closing(&policies, &pods))
 }
@@ -147,7 +164,7 @@ fn new_enough(version: &Value) -> Finding {
     let minor = text("minor").trim_end_matches(|sign: char| !sign.is_ascii_digit());
     let minor = minor.parse::<u64>().unwrap_or_default();
     Finding::new(
-        "kubernetes-version",
+        CheckId::KubernetesVersion,
         text("major") != "1" || minor >= OLDEST,
         text("gitVersion").to_owned(),
         format!(
@@ -166,7 +183,7 @@ fn node_versions(nodes: &[Value]) -> Finding {
     };
     let old: Vec<String> = nodes.iter().filter(is_old).map(name).collect();
     Finding::about(
-        "node-versions",
+        CheckId::NodeVersions,
         &old,
         "all nodes run a supported version",
         &format!(
@@ -174,12 +191,13 @@ fn node_versions(nodes: &[Value]) -> Finding {
         ),
     )
     .or_warning()
+    .unless(nodes.is_empty().then_some("the cluster has no nodes"))
 }
 
 /// There a pod's rights come from whoever makes it, so a trial by an administrator says nothing of others' pods.
 fn on_openshift() -> Finding {
     let detail = "this cluster runs OpenShift, where pods cannot choose their user ID or redirect traffic; install the CNI plugin (see docs/guides/cni.md for the values and security context constraints), then install with --set openshift=true,cni.enabled=true";
-    Finding::failed("openshift", detail.to_owned()).or_warning()
+    Finding::failed(CheckId::OpenShift, detail.to_owned()).or_warning()
 }
 
 /// Whether the user may make everything that an installation consists of.
@@ -196,7 +214,7 @@ async fn rights(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let answers: Outcome<Vec<Option<String>>> = join_all(asked).await.into_iter().collect();
     let missing: Vec<String> = answers?.into_iter().flatten().collect();
     Ok(Finding::about(
-        "rights",
+        CheckId::Rights,
         &missing,
         &format!(
             "you can create all {} resource types that the installation needs",
@@ -234,7 +252,7 @@ fn storage(classes: &[Value]) -> Finding {
         ),
     };
     Finding::new(
-        "storage",
+        CheckId::Storage,
         default.is_some(),
         format!("volumes use the default storage class {}", default.unwrap_or_default()),
         format!("there is no default storage class; install with --set storage.class=NAME{known}, or, for evaluation only, with --set storage.memory=true"),
@@ -251,7 +269,7 @@ fn pod_security(namespaces: &[Value]) -> Finding {
     };
     let strict: Vec<String> = namespaces.iter().filter(forbids).map(name).collect();
     Finding::about(
-        "pod-security",
+        CheckId::PodSecurity,
         &strict,
         "no namespace's Pod Security level blocks the sidecar's init container",
         "the Pod Security level forbids NET_ADMIN, which the sidecar's init container needs; to mesh pods in these namespaces, install the CNI plugin (`maille install-cni`) or set the level to `privileged`",
@@ -266,7 +284,7 @@ fn other_meshes(webhooks: &[Value]) -> Finding {
         Some(format!("{mesh} ({name})"))
     });
     Finding::about(
-        "other-meshes",
+        CheckId::OtherMeshes,
         &others.collect::<Vec<_>>(),
         "no other mesh injects sidecars",
         "another mesh also injects sidecars; a pod can join only one mesh, so enable injection for only one of them in each namespace",
@@ -276,7 +294,9 @@ fn other_meshes(webhooks: &[Value]) -> Finding {
 
 /// Compares this machine's clock with the API server's, and the nodes' with that: each renews its lease every ten seconds.
 fn clocks(leases: &[Value], server: Option<Timestamp>, here: Timestamp) -> Finding {
-    let server = server.unwrap_or(here);
+    let Some(server) = server else {
+        return Finding::unknown(CheckId::ClusterClocks, "the API server reported no time");
+    };
     let mut wrong = Vec::new();
     let off = here.as_second() - server.as_second();
     if off.abs() > SKEW_LIMIT_SECONDS {
@@ -293,7 +313,7 @@ fn clocks(leases: &[Value], server: Option<Timestamp>, here: Timestamp) -> Findi
         }
     }
     Finding::about(
-        "clocks",
+        CheckId::ClusterClocks,
         &wrong,
         "clocks are in sync",
         "the clock differs from the API server's; certificates require synchronized clocks, so enable time synchronization (NTP)",
@@ -309,7 +329,7 @@ fn not_installed(sets: &[Value]) -> Finding {
             .to_owned()
     };
     Finding::about(
-        "not-installed",
+        CheckId::NotInstalled,
         &sets.iter().map(place).collect::<Vec<_>>(),
         "Maille is not installed yet",
         "Maille is already installed; use `maille upgrade | kubectl apply -f -` to change it",
@@ -330,12 +350,13 @@ fn architectures(nodes: &[Value]) -> Finding {
         known => known,
     };
     Finding::about(
-        "architectures",
+        CheckId::Architectures,
         several,
         "all nodes have the same architecture",
         "the nodes have different architectures, and `make images` builds only for the local one; controllers and pods with sidecars fail on nodes that have no matching image (see docs/guides/install-kubernetes.md)",
     )
     .or_warning()
+    .unless(known.is_empty().then_some("no node reports an architecture"))
 }
 
 #[cfg(test)]
@@ -345,7 +366,11 @@ mod tests {
     use crate::chart::Chart;
 
     fn check(finding: &Finding, fine: bool, words: &str) {
-        assert_eq!(finding.passed && !finding.warning, fine, "{finding:?}");
+        assert_eq!(
+            finding.passed() && !finding.is_warning(),
+            fine,
+            "{finding:?}"
+        );
         assert!(finding.detail.contains(words), "{finding:?}");
     }
 
@@ -370,14 +395,10 @@ mod tests {
     fn another_domain_than_the_charts_is_named_with_its_value() {
         let chart = Chart::control_plane().values("values.yaml").unwrap();
         assert_eq!(chart["clusterDomain"], DOMAIN);
-        check(
-            &judged_domain("cluster.local.").unwrap(),
-            true,
-            "cluster.local",
-        );
-        let other = judged_domain("k8s.example.com").unwrap();
+        check(&judged_domain("cluster.local."), true, "cluster.local");
+        let other = judged_domain("k8s.example.com");
         check(&other, false, "--set clusterDomain=k8s.example.com");
-        assert!(judged_domain("").is_none());
+        assert!(!judged_domain("").passed());
     }
 
     #[test]

@@ -9,9 +9,10 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 
-use super::Finding;
+use super::pods::REFUSED;
+use super::{CheckId, Finding};
 use crate::cluster::Cluster;
-use crate::failure::{Exit, Outcome};
+use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
 /// Where the webhooks are.
@@ -49,12 +50,15 @@ pub(super) async fn findings(
         Err(failure) => Err(failure),
     };
     let mut checks = vec![
-        Finding::of("controllers-run", running),
-        Finding::of("webhooks-registered", webhooks.map(|all| registered(&all))),
+        Finding::of(CheckId::ControllersRun, running),
+        Finding::of(
+            CheckId::WebhooksRegistered,
+            webhooks.map(|all| registered(&all)),
+        ),
     ];
-    // Without these nobody could be called.
-    if checks.iter().all(|check| check.passed) {
-        checks.extend(called(kubernetes).await);
+    // The call can only succeed with running controllers and registered webhooks.
+    if !checks.iter().any(Finding::is_failed) {
+        checks.push(called(kubernetes).await);
     }
     Ok(Some(Installed { checks, changed }))
 }
@@ -93,11 +97,12 @@ async fn lost_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String>
 /// The configuration of the controllers.
 pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
     let found = config_map(kubernetes, namespace).await?;
-    let text = found["data"]["controller.yaml"]
-        .as_str()
-        .unwrap_or_default();
-    // One that cannot be read keeps the controllers from starting, which is told already.
-    Ok(serde_saphyr::from_str(text).unwrap_or_default())
+    let text = found["data"]["controller.yaml"].as_str();
+    let parsed = text.and_then(|text| serde_saphyr::from_str(text).ok());
+    parsed.ok_or_else(|| {
+        let message = format!("ConfigMap {namespace}/maille-config is missing or invalid");
+        Failure::new(Exit::NotFound, message)
+    })
 }
 
 async fn config_map(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
@@ -133,7 +138,9 @@ fn running(set: &Value, pods: &[Value], lost_nodes: &BTreeSet<String>) -> Findin
     let mut waiting: Vec<String> = waiting.collect();
     let settled = is_settled(set);
     if waiting.is_empty() {
-        let why = if settled {
+        let why = if wanted == 0 {
+            "the StatefulSet is scaled to zero"
+        } else if settled {
             "the controller pods have not been created yet"
         } else {
             "a rolling update is in progress"
@@ -141,8 +148,8 @@ fn running(set: &Value, pods: &[Value], lost_nodes: &BTreeSet<String>) -> Findin
         waiting.push(why.to_owned());
     }
     Finding::new(
-        "controllers-run",
-        ready >= wanted && settled,
+        CheckId::ControllersRun,
+        ready >= wanted.max(1) && settled,
         format!("{ready} of {wanted} ready"),
         format!(
             "{ready} of {wanted} ready; {}; for details, run `kubectl describe` and `kubectl logs` on the pod",
@@ -210,7 +217,7 @@ fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
     let missing = webhooks.iter().filter(|(_, webhook)| !is_complete(webhook));
     let missing: Vec<String> = missing.map(|(path, _)| (*path).to_owned()).collect();
     Finding::about(
-        "webhooks-registered",
+        CheckId::WebhooksRegistered,
         &missing,
         "the webhooks are registered with the API server",
         "missing, or has no caBundle; `maille upgrade | kubectl apply -f -` creates the webhook, and the leader writes its caBundle; if the caBundle stays empty, check the leader's log",
@@ -218,7 +225,7 @@ fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
 }
 
 /// Has the API server ask a controller: about a policy, which it takes after a controller's word alone and which is not made. Pods are asked about on the same way.
-async fn called(kubernetes: &Kubernetes) -> Option<Finding> {
+async fn called(kubernetes: &Kubernetes) -> Finding {
     let policy = json!({
         "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy",
         "metadata": {"name": "maille-check"},
@@ -226,17 +233,23 @@ async fn called(kubernetes: &Kubernetes) -> Option<Finding> {
     });
     let path = "/apis/maille.dev/v1alpha1/namespaces/default/trafficpolicies";
     match kubernetes.refusal(path, &policy).await {
-        // Another check tells that the kind is missing.
-        Err(failure) if failure.exit() == Exit::NotFound => None,
-        tried => Some(Finding::of("webhooks-called", tried.map(reached))),
+        Err(failure) if failure.exit() == Exit::NotFound => {
+            Finding::unknown(CheckId::WebhooksCalled, "the TrafficPolicy CRD is missing")
+        }
+        tried => Finding::of(CheckId::WebhooksCalled, tried.map(reached)),
     }
 }
 
-/// A controller that refuses has been asked, too.
+/// A rejection by a controller also proves the call. A rejection by anything else proves nothing.
 fn reached(refusal: Option<String>) -> Finding {
-    let failure = refusal.filter(|text| text.contains("failed calling webhook"));
+    let failure = refusal.filter(|text| !text.contains(REFUSED));
+    if let Some(other) = &failure
+        && !other.contains("failed calling webhook")
+    {
+        return Finding::unknown(CheckId::WebhooksCalled, other);
+    }
     Finding::new(
-        "webhooks-called",
+        CheckId::WebhooksCalled,
         failure.is_none(),
         "the API server can call the webhooks".to_owned(),
         format!(
@@ -258,10 +271,7 @@ pub(super) async fn trust(
             .iter()
             .map(|root| root.der.to_vec())
             .collect(),
-        Err(status) => {
-            let detail = format!("query failed: {}", status.message());
-            return Ok(Finding::failed("roots-spread", detail));
-        }
+        Err(status) => return Ok(Finding::of_status(CheckId::RootsSpread, &status)),
     };
     let mut held = Vec::new();
     for (path, webhook) in webhooks(kubernetes, namespace).await? {
@@ -290,7 +300,7 @@ fn spread(roots: &BTreeSet<Vec<u8>>, held: &[(String, Vec<u8>)]) -> Finding {
     let mut old: Vec<String> = old.map(|(place, _)| place.clone()).collect();
     old.dedup();
     Finding::about(
-        "roots-spread",
+        CheckId::RootsSpread,
         &old,
         "webhooks and namespaces have the current root certificates",
         "the root certificates are out of date; the leader normally updates them within seconds; if this persists, check its log",
@@ -321,10 +331,11 @@ mod tests {
             let set = json!({"spec": {"replicas": wanted}});
             let lost = BTreeSet::from(["gone".to_owned()]);
             let finding = running(&set, pods, &lost);
-            assert_eq!(finding.passed, passed);
+            assert_eq!(finding.passed(), passed);
             assert!(finding.detail.contains(words), "{}", finding.detail);
         };
         check(1, &[ready()], true, "1 of 1 ready");
+        check(0, &[], false, "scaled to zero");
         check(
             3,
             &[],
@@ -376,7 +387,7 @@ mod tests {
             let set =
                 json!({"metadata": {"generation": 2}, "spec": {"replicas": 1}, "status": status});
             let finding = running(&set, std::slice::from_ref(&pod), &BTreeSet::new());
-            assert_eq!(finding.passed, passed, "{finding:?}");
+            assert_eq!(finding.passed(), passed, "{finding:?}");
         };
         check(2, "b", true);
         check(1, "b", false);
@@ -403,11 +414,11 @@ mod tests {
     fn a_webhook_without_a_bundle_cannot_be_called() {
         let webhook =
             |bundle: Value| Some(json!({"webhooks": [{"clientConfig": {"caBundle": bundle}}]}));
-        assert!(registered(&[("a", webhook(json!("x")))]).passed);
+        assert!(registered(&[("a", webhook(json!("x")))]).passed());
         for wrong in [None, webhook(Value::Null)] {
             let finding = registered(&[("a", webhook(json!("x"))), ("b", wrong)]);
             assert!(
-                !finding.passed && finding.detail.starts_with("b: "),
+                !finding.passed() && finding.detail.starts_with("b: "),
                 "{finding:?}"
             );
         }
@@ -415,14 +426,15 @@ mod tests {
 
     #[test]
     fn an_api_server_that_reaches_nobody_is_told_from_one_that_is_refused() {
-        assert!(reached(None).passed);
+        assert!(reached(None).passed());
+        assert!(!reached(Some("exceeded quota".to_owned())).passed());
         let denied =
             "admission webhook \"kinds.validate.maille.dev\" denied the request: maille: no";
-        assert!(reached(Some(denied.to_owned())).passed);
+        assert!(reached(Some(denied.to_owned())).passed());
         let timeout = "Internal error occurred: failed calling webhook \"kinds.validate.maille.dev\": context deadline exceeded";
         let finding = reached(Some(timeout.to_owned()));
         assert!(
-            !finding.passed && finding.detail.contains("port 8443"),
+            !finding.passed() && finding.detail.contains("port 8443"),
             "{finding:?}"
         );
     }
@@ -441,7 +453,7 @@ mod tests {
             ("a".to_owned(), both),
             ("b".to_owned(), old.pem().into_bytes()),
         ];
-        assert!(spread(&roots, &held[..1]).passed);
+        assert!(spread(&roots, &held[..1]).passed());
         assert!(spread(&roots, &held).detail.starts_with("b: "));
     }
 }

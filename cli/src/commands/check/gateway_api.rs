@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Finding;
+use super::{CheckId, Finding};
 use crate::commands::install;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
@@ -51,11 +51,11 @@ fn read(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
 
 /// Without routes everything else works, so nothing of this fails.
 fn judge(kinds: &[Kind], versions: &[String]) -> Finding {
-    const NAME: &str = "gateway-api";
+    const ID: CheckId = CheckId::GatewayApi;
     let first = kinds.iter().find(|(name, _)| name == FIRST);
     let Some(first) = first.and_then(|(_, found)| found.as_ref()) else {
         let detail = "the HTTPRoute CRD is not installed; routes require the Gateway API CRDs (https://gateway-api.sigs.k8s.io), but everything else works without them";
-        return Finding::failed(NAME, detail.to_owned()).or_warning();
+        return Finding::failed(ID, detail.to_owned()).or_warning();
     };
     let (mut good, mut wrong) = (Vec::new(), Vec::new());
     for (name, found) in kinds {
@@ -72,13 +72,13 @@ fn judge(kinds: &[Kind], versions: &[String]) -> Finding {
     let release = release.as_str().unwrap_or("unknown version");
     let good = format!("Gateway API is installed ({release}): {}", good.join(", "));
     if let Some(theirs) = of_linkerd(kinds).filter(|_| wrong.is_empty()) {
-        return Finding::failed(NAME, format!("{good}; {theirs}")).or_warning();
+        return Finding::failed(ID, format!("{good}; {theirs}")).or_warning();
     }
     let remedy = format!(
         "the controllers support {}, but the cluster serves none of these versions, so the mesh ignores these objects; install a Gateway API release that serves one of them (https://gateway-api.sigs.k8s.io), or upgrade Maille",
         versions.join(", ")
     );
-    Finding::about(NAME, &wrong, &good, &remedy).or_warning()
+    Finding::about(ID, &wrong, &good, &remedy).or_warning()
 }
 
 /// Whether Linkerd has brought some of these kinds, and what keeps them when it goes.
@@ -118,7 +118,11 @@ mod tests {
             )
         });
         let finding = judge(&kinds.collect::<Vec<_>>(), &versions);
-        assert_eq!(finding.passed && !finding.warning, fine, "{finding:?}");
+        assert_eq!(
+            finding.passed() && !finding.is_warning(),
+            fine,
+            "{finding:?}"
+        );
         assert!(finding.detail.contains(words), "{finding:?}");
     }
 
@@ -152,11 +156,11 @@ mod tests {
             let found = json!({"metadata": {"labels": labels}, "spec": {"versions": versions}});
             [(FIRST.to_owned(), Some(found))]
         };
-        assert!(!judge(&kind(json!({"a": "b"})), &versions).warning);
+        assert!(!judge(&kind(json!({"a": "b"})), &versions).is_warning());
         let finding = judge(&kind(json!({LINKERDS: "linkerd"})), &versions);
         let command = "`kubectl label customresourcedefinition httproutes.gateway.networking.k8s.io linkerd.io/control-plane-ns-`";
         assert!(
-            finding.passed && finding.warning && finding.detail.ends_with(command),
+            finding.passed() && finding.is_warning() && finding.detail.ends_with(command),
             "{finding:?}"
         );
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Finding;
+use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
@@ -35,7 +35,7 @@ fn defined(kinds: &[Kind]) -> Finding {
         }
     }
     let finding = Finding::about(
-        "kinds-current",
+        CheckId::KindsCurrent,
         &wrong,
         "Maille's CRDs are up to date",
         "Kubernetes drops fields that the installed CRDs do not define; update them with `maille install --crds | kubectl apply -f -` or `helm upgrade --install maille-crds charts/maille-crds`",
@@ -75,7 +75,7 @@ mod tests {
             let wanted = kind(json!({"a": ["x", "y"], "b": {"type": "string"}}));
             let finding = defined(&[("one.maille.dev".to_owned(), wanted, found)]);
             assert_eq!(
-                (finding.passed, finding.warning),
+                (finding.passed(), finding.is_warning()),
                 (passed, warning),
                 "{finding:?}"
             );

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Finding;
+use super::{CheckId, Finding};
 use crate::commands::pod;
 
 /// Where sidecars meet.
@@ -46,7 +46,7 @@ pub(super) fn closed(policies: &[Value], meshed: &[&Value]) -> Finding {
     };
     let wrong = barriers(policies, meshed).into_iter().map(named);
     Finding::about(
-        "mesh-port-open",
+        CheckId::MeshPortOpen,
         &wrong.collect::<Vec<_>>(),
         "no NetworkPolicy blocks traffic between sidecars",
         "a NetworkPolicy blocks this port; allow meshed pods to reach each other on TCP 4743 and the controllers on TCP 4700",
@@ -63,7 +63,7 @@ pub(super) fn closing(policies: &[Value], pods: &[&Value]) -> Finding {
         }
     }
     Finding::about(
-        "network-policies",
+        CheckId::NetworkPolicies,
         &wrong,
         "no NetworkPolicy would block traffic between sidecars",
         "these NetworkPolicies block ports that sidecars need; before you inject sidecars, allow the pods to reach each other on TCP 4743 and the controllers on TCP 4700",
@@ -159,7 +159,7 @@ fn covers(allowed: &Value, pod: &Value, port: u64) -> bool {
 }
 
 /// The number of a port that a container names.
-fn named(pod: &Value, name: &str) -> Option<u64> {
+pub(super) fn named(pod: &Value, name: &str) -> Option<u64> {
     let lists = ["initContainers", "containers"];
     let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
     let ports = containers
@@ -186,12 +186,12 @@ mod tests {
             let policies: Vec<Value> = specs.iter().map(policy).collect();
             let finding = closed(&policies, &[&pod]);
             assert_eq!(
-                finding.passed,
+                finding.passed(),
                 expected.is_empty(),
                 "{specs:?}: {finding:?}"
             );
             assert!(
-                finding.passed || finding.detail.starts_with(expected),
+                finding.passed() || finding.detail.starts_with(expected),
                 "{finding:?}"
             );
         };
@@ -237,9 +237,9 @@ mod tests {
             json!({"metadata": {"namespace": "shop", "name": "deny"}, "spec": {"podSelector": {}}});
         let (one, two, other) = (pod("shop"), pod("shop"), pod("bank"));
         let finding = closing(&[deny], &[&one, &two, &other]);
-        assert!(finding.passed && finding.warning, "{finding:?}");
+        assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         let start = "shop/deny (ingress to 4743): ";
         assert!(finding.detail.starts_with(start), "{finding:?}");
-        assert!(!closing(&[], &[&one]).warning);
+        assert!(!closing(&[], &[&one]).is_warning());
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::Finding;
 use super::control_plane::{configuration, is_ready};
 use super::network::selects;
+use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
@@ -50,7 +50,7 @@ fn judge(nodes: &[Value], plugins: &[Value], planned: &Value) -> Finding {
         .filter_map(|node| node["metadata"]["name"].as_str());
     let missing = wanted.filter(|name| !redirecting.contains(name));
     let finding = Finding::about(
-        "nodes-redirect",
+        CheckId::NodesRedirect,
         &missing.map(str::to_owned).collect::<Vec<_>>(),
         "every node runs the CNI plugin",
         "the CNI plugin is not ready on these nodes, so new pods with sidecars cannot start there; check it with `kubectl get pods -A -o wide -l app.kubernetes.io/name=maille-cni`, or install it with `maille install-cni | kubectl apply -f -` and your values (see docs/guides/cni.md)",
@@ -106,7 +106,11 @@ mod tests {
         let planned = planned().unwrap();
         let check = |plugins: &[Value], expected: (bool, bool), start: &str| {
             let finding = judge(&[linux("a"), linux("b")], plugins, &planned);
-            assert_eq!((finding.passed, finding.warning), expected, "{finding:?}");
+            assert_eq!(
+                (finding.passed(), finding.is_warning()),
+                expected,
+                "{finding:?}"
+            );
             assert!(finding.detail.starts_with(start), "{finding:?}");
         };
         let on = |node: &str| plugin(node, true, json!(["cni"]));
@@ -124,7 +128,7 @@ mod tests {
         let planned = planned().unwrap();
         let check = |node: Value, expected: bool| {
             let finding = judge(std::slice::from_ref(&node), &[], &planned);
-            assert_eq!(finding.passed, expected, "{node}");
+            assert_eq!(finding.passed(), expected, "{node}");
         };
         let mut silent = linux("a");
         silent["status"]["conditions"][0]["status"] = json!("Unknown");

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use super::Finding;
+use super::{CheckId, Finding};
 use crate::cluster::Cluster;
-use crate::commands::get;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 /// Where a cluster says which Services its API server calls: webhooks, conversions of kinds, aggregated APIs.
@@ -24,6 +24,8 @@ const HTTPS: u64 = 443;
 const REDIRECTION: &str = "maille.dev/redirection";
 /// Before the ports of a pod that are reached without its sidecar.
 const SKIPPED: &str = "--skip-inbound-ports=";
+/// Ports of each kind in one `StrictPorts` call, which accepts 1,000 in total.
+const PORTS_PER_CALL: usize = 500;
 
 /// A port of a Service, and who calls it.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,14 +46,22 @@ impl Call {
             caller,
         })
     }
+
+    fn target(&self) -> api::NamedPort {
+        api::NamedPort {
+            namespace: self.namespace.clone(),
+            name: self.service.clone(),
+            port: u32::try_from(self.port).unwrap_or_default(),
+        }
+    }
 }
 
 pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outcome<Finding> {
-    let settings = shown(cluster, "meshsettings").await?;
-    let settings: Vec<Value> = settings.iter().map(get::parse).collect::<Outcome<_>>()?;
-    // The definitions of a cluster's kinds may be many megabytes.
-    if !settings.iter().any(is_strict) {
-        return Ok(judge(&[]));
+    // Asked first, because the list of a cluster's CRDs can be many megabytes.
+    match strict_ports(cluster, &[], &[]).await {
+        Ok(strict) if strict.any_strict => {}
+        Ok(_) => return Ok(judge(&[])),
+        Err(status) => return Ok(Finding::of_status(CheckId::PlainTextTaken, &status)),
     }
     let mut calls = BTreeSet::new();
     for path in CALLED {
@@ -59,58 +69,65 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
     }
     let services = kubernetes.list("/api/v1/services").await?;
     calls.extend(services.iter().flat_map(from_outside));
-    let services = shown(cluster, "services").await?;
+    let ports: Vec<api::NamedPort> = calls.iter().map(Call::target).collect();
+    let strict = match strict_ports(cluster, &ports, &[]).await {
+        Ok(strict) => strict.service_ports,
+        Err(status) => return Ok(Finding::of_status(CheckId::PlainTextTaken, &status)),
+    };
     let mut refused = Vec::new();
-    for call in &calls {
-        let is_called =
-            |one: &&api::Object| one.namespace == call.namespace && one.name == call.service;
-        let Some(service) = services.iter().find(is_called) else {
+    for (call, target) in calls.iter().zip(&ports) {
+        let found = strict
+            .iter()
+            .find(|one| one.service.as_ref() == Some(target));
+        let Some(endpoint) = found.and_then(|one| one.workload.as_ref()) else {
             continue;
         };
-        let service = get::parse(service)?;
-        let Some((pod, port)) = refusing(&service, call.port) else {
-            continue;
-        };
-        let pod = format!("/api/v1/namespaces/{}/pods/{pod}", call.namespace);
+        let pod = format!(
+            "/api/v1/namespaces/{}/pods/{}",
+            call.namespace, endpoint.name
+        );
         let pod = kubernetes.get(&pod).await?.unwrap_or_default();
-        if !is_skipped(&pod, port) {
+        if !is_skipped(&pod, endpoint.port.into()) {
             refused.push(format!(
-                "{}/{} (pod port {port}, called {})",
-                call.namespace, call.service, call.caller
+                "{}/{} (pod port {}, called {})",
+                call.namespace, call.service, endpoint.port, call.caller
             ));
         }
     }
     Ok(judge(&refused))
 }
 
+/// Asks the controllers which of these ports of Services and workloads reject plaintext.
+pub(super) async fn strict_ports(
+    cluster: &Cluster,
+    services: &[api::NamedPort],
+    workloads: &[api::NamedPort],
+) -> Result<api::StrictPortsResponse, Status> {
+    let mut all = api::StrictPortsResponse::default();
+    let mut services = services.chunks(PORTS_PER_CALL);
+    let mut workloads = workloads.chunks(PORTS_PER_CALL);
+    for _ in 0..services.len().max(workloads.len()).max(1) {
+        let request = api::StrictPortsRequest {
+            service_ports: services.next().unwrap_or_default().to_vec(),
+            workload_ports: workloads.next().unwrap_or_default().to_vec(),
+        };
+        let response = cluster.call(async |mut client| client.strict_ports(request.clone()).await);
+        let response = response.await?.into_inner();
+        all.any_strict = response.any_strict;
+        all.service_ports.extend(response.service_ports);
+        all.workload_ports.extend(response.workload_ports);
+    }
+    Ok(all)
+}
+
 fn judge(refused: &[String]) -> Finding {
     Finding::about(
-        "plain-text-taken",
+        CheckId::PlainTextTaken,
         refused,
         "strict mTLS does not block the API server or clients outside the cluster",
         "strict mTLS rejects these clients because they have no sidecar, even if they use their own TLS; add an override for the port to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], mode: Permissive}` (see docs/guides/strict-mtls.md)",
     )
     .or_warning()
-}
-
-/// All objects of a kind, as the controllers show them.
-async fn shown(cluster: &Cluster, kind: &str) -> Outcome<Vec<api::Object>> {
-    let request = api::GetRequest {
-        kind: kind.to_owned(),
-        all_namespaces: true,
-        ..api::GetRequest::default()
-    };
-    let answer = get::ask(&request, cluster).await;
-    let answer = answer
-        .map_err(|status| Failure::from_status(&format!("cannot get {kind}"), &status, &[]))?;
-    Ok(answer.objects)
-}
-
-/// Whether there is anybody in the mesh who refuses plain text.
-fn is_strict(settings: &Value) -> bool {
-    let mtls = &settings["spec"]["mtls"];
-    let overrides = mtls["overrides"].as_array().into_iter().flatten();
-    overrides.chain([mtls]).any(|one| one["mode"] == "Strict")
 }
 
 /// What the API server calls for this object: a configuration of webhooks, a kind, or an aggregated API.
@@ -139,15 +156,8 @@ fn from_outside(service: &Value) -> Vec<Call> {
     calls.collect()
 }
 
-/// A pod behind this port of a Service that takes mutual TLS alone, and its own port.
-fn refusing(service: &Value, port: u64) -> Option<(&str, u64)> {
-    let mut endpoints = service["status"]["endpoints"].as_array()?.iter();
-    let strict = endpoints.find(|one| one["port"] == port && one["mtls"] == "Strict")?;
-    Some((strict["workload"].as_str()?, strict["targetPort"].as_u64()?))
-}
-
 /// Whether a port of a pod is reached without its sidecar. The injector has read all the places where that may be said.
-fn is_skipped(pod: &Value, port: u64) -> bool {
+pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
     let by_node = pod["metadata"]["annotations"][REDIRECTION].as_str();
     let inits = pod["spec"]["initContainers"].as_array();
     let arguments = inits.into_iter().flatten();
@@ -199,33 +209,6 @@ mod tests {
     }
 
     #[test]
-    fn a_mesh_is_strict_where_any_part_of_it_is() {
-        let check = |mtls: Value, expected: bool| {
-            let settings = json!({"spec": {"mtls": mtls}});
-            assert_eq!(is_strict(&settings), expected, "{settings}");
-        };
-        check(Value::Null, false);
-        check(json!({"mode": "Strict"}), true);
-        let with = |mode: &str| json!({"mode": "Permissive", "overrides": [{"namespace": "shop", "mode": mode}]});
-        check(with("Permissive"), false);
-        check(with("Strict"), true);
-    }
-
-    #[test]
-    fn a_pod_refuses_by_its_own_port() {
-        let endpoint = |port: u64, mtls: Value| json!({"port": port, "workload": "web-1", "targetPort": 8443, "mtls": mtls});
-        let check = |mtls: Value, expected: Option<(&str, u64)>| {
-            let endpoints = [endpoint(80, json!("Strict")), endpoint(443, mtls)];
-            let service = json!({"status": {"endpoints": endpoints}});
-            assert_eq!(refusing(&service, 443), expected, "{service}");
-        };
-        check(json!("Strict"), Some(("web-1", 8443)));
-        check(json!("Permissive"), None);
-        // It has no sidecar.
-        check(Value::Null, None);
-    }
-
-    #[test]
     fn a_port_that_is_not_redirected_refuses_nobody() {
         let check = |skipped: &str, expected: bool| {
             let arguments = ["--mode=pod", "--proxy-uid=2740", skipped];
@@ -245,9 +228,9 @@ mod tests {
 
     #[test]
     fn who_refuses_is_named_with_the_way_out() {
-        assert!(!judge(&[]).warning);
+        assert!(!judge(&[]).is_warning());
         let finding = judge(&["shop/web (pod port 8443, called from outside)".to_owned()]);
-        assert!(finding.passed && finding.warning, "{finding:?}");
+        assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         assert!(finding.detail.contains("mode: Permissive"), "{finding:?}");
     }
 }

@@ -4,10 +4,11 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
 use super::control_plane::{configuration, is_ready};
-use super::{Finding, network};
+use super::{CheckId, Finding, Scope, add_unknown, admitted, line, network, scrapers};
+use crate::cluster::Cluster;
 use crate::commands::nearest::nearest;
 use crate::commands::pod::{can_have_sidecar, is_injected, name, stays};
-use crate::failure::Outcome;
+use crate::failure::{Failure, Outcome};
 use crate::inject::MARK;
 use crate::kubernetes::Kubernetes;
 use crate::printer::counted;
@@ -19,71 +20,146 @@ const DOMAINS: [&str; 2] = ["maille.dev/", "linkerd.io/"];
 /// The annotation by which a pod or its namespace chooses its sidecar's image.
 const IMAGE: &str = "config.maille.dev/proxy-image";
 /// How a controller's word on an object begins in the API server's.
-const REFUSED: &str = "denied the request: maille: ";
+pub(super) const REFUSED: &str = "denied the request: maille: ";
 /// Questions to the API server at a time.
 const AT_ONCE: usize = 8;
 
-/// Looks at the pods of one namespace, or of all.
-pub(super) async fn findings(
-    kubernetes: &Kubernetes,
-    control_plane: &str,
-    only: Option<&str>,
-) -> Vec<Finding> {
-    let of = |group: &str, kind: &str| match only {
-        Some(namespace) => format!("{group}/namespaces/{namespace}/{kind}"),
-        None => format!("{group}/{kind}"),
-    };
-    let mut pods = match kubernetes.list(&of("/api/v1", "pods")).await {
-        Ok(pods) => pods,
-        Err(failure) => return vec![Finding::of("pods-injected", Err(failure))],
-    };
-    pods.retain(|pod| pod["metadata"]["namespace"] != control_plane && stays(pod));
-    let policies = of("/apis/networking.k8s.io/v1", "networkpolicies");
-    let policies = kubernetes.list(&policies).await;
-    let configuration = configuration(kubernetes, control_plane).await;
-    let is_linkerds_understood = configuration
-        .as_ref()
-        .is_ok_and(|configuration| configuration["injection"]["linkerdCompat"] == true);
-    let marks: &[&str] = match is_linkerds_understood {
-        true => &[MARK, LINKERDS_MARK],
-        false => &[MARK],
-    };
-    let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
-    let namespaces = kubernetes.list("/api/v1/namespaces").await;
-    if let (Some(only), Ok(known)) = (only, &namespaces)
-        && let Some(absent) = absent(only, known)
-    {
-        return vec![absent];
+/// What `--proxy` checks.
+pub(super) struct Target<'a> {
+    pub(super) kubernetes: &'a Kubernetes,
+    /// `None` if no controller can be reached.
+    pub(super) cluster: Option<&'a Cluster>,
+    pub(super) control_plane: &'a str,
+    /// The namespace to check, or `None` for all.
+    pub(super) only: Option<&'a str>,
+    /// Whether the API server is known to reach the webhooks.
+    pub(super) webhooks_work: bool,
+}
+
+/// Decides which pods should have a sidecar.
+pub(super) struct Injection<'a> {
+    namespaces: &'a [Value],
+    marks: &'a [&'a str],
+    only: Option<&'a str>,
+}
+
+impl Injection<'_> {
+    /// Returns whether a pod, or a pod template, in `namespace` should have a sidecar.
+    pub(super) fn wants(&self, namespace: &Value, pod: &Value) -> bool {
+        let mut all = self.namespaces.iter();
+        let namespace = all.find(|one| one["metadata"]["name"] == *namespace);
+        let mark = marked(pod, self.marks).or_else(|| marked(namespace?, self.marks));
+        // Linkerd's `ingress` also requests a sidecar.
+        matches!(mark, Some("enabled" | "ingress")) && can_have_sidecar(pod)
     }
-    let outdated = configuration.map(|configuration| {
-        let injection = &configuration["injection"];
-        let chosen = injection["defaults"]["proxy-image"].as_str();
-        let image = chosen.or_else(|| injection["proxyImage"].as_str());
-        let known = namespaces.as_deref().unwrap_or_default();
-        outdated(&meshed, known, image.unwrap_or_default())
-    });
-    let closed = policies.map(|policies| network::closed(&policies, &meshed));
-    let mut findings = match namespaces {
-        Ok(namespaces) => {
-            let is_asked = |one: &&Value| only.is_none_or(|only| one["metadata"]["name"] == only);
-            let understood = understood(kubernetes, namespaces.iter().filter(is_asked)).await;
-            vec![
-                Finding::of("namespaces-understood", understood),
-                missing(&namespaces, &pods, marks),
-            ]
+
+    /// Returns the path that lists a resource in the namespaces being checked.
+    pub(super) fn path(&self, group: &str, resource: &str) -> String {
+        path(group, self.only, resource)
+    }
+}
+
+/// Returns the path that lists a resource in one namespace, or in all.
+pub(super) fn path(group: &str, namespace: Option<&str>, resource: &str) -> String {
+    match namespace {
+        Some(namespace) => format!("{group}/namespaces/{namespace}/{resource}"),
+        None => format!("{group}/{resource}"),
+    }
+}
+
+pub(super) async fn findings(target: &Target<'_>) -> Vec<Finding> {
+    let (kubernetes, only) = (target.kubernetes, target.only);
+    let namespaces = kubernetes.list("/api/v1/namespaces").await;
+    let known = namespaces.as_deref().ok();
+    let pods = match only
+        .zip(known)
+        .and_then(|(only, known)| absent(only, known))
+    {
+        Some(problem) => Err(Finding::failed(CheckId::PodsInjected, problem)),
+        None => {
+            let pods = kubernetes.list(&path("/api/v1", only, "pods")).await;
+            pods.map_err(|failure| Finding::of_failure(CheckId::PodsInjected, &failure))
         }
-        Err(failure) => vec![Finding::of("pods-injected", Err(failure))],
     };
-    findings.extend([
+    let mut pods = match pods {
+        Ok(pods) => pods,
+        Err(finding) => {
+            let mut findings = vec![finding];
+            add_unknown(&mut findings, Scope::Proxy, "cannot list the pods");
+            return findings;
+        }
+    };
+    pods.retain(|pod| pod["metadata"]["namespace"] != target.control_plane && stays(pod));
+    let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
+    let policies = path("/apis/networking.k8s.io/v1", only, "networkpolicies");
+    let policies = kubernetes.list(&policies).await;
+    let closed = policies.map(|policies| network::closed(&policies, &meshed));
+    let services = path("/api/v1", only, "services");
+    let scraped = match target.cluster {
+        Some(cluster) => scrapers::finding(kubernetes, cluster, &meshed, &services).await,
+        None => Ok(Finding::unknown(
+            CheckId::ScrapePortsOpen,
+            "no controller responded",
+        )),
+    };
+    let mut findings = vec![
         unready(&meshed),
-        Finding::of("sidecars-current", outdated),
-        Finding::of("mesh-port-open", closed),
-    ]);
+        Finding::of(CheckId::MeshPortOpen, closed),
+        Finding::of(CheckId::ScrapePortsOpen, scraped),
+    ];
+    match (
+        &namespaces,
+        &configuration(kubernetes, target.control_plane).await,
+    ) {
+        (Ok(namespaces), Ok(configuration)) => {
+            let settings = &configuration["injection"];
+            findings.extend(injection(target, settings, namespaces, &pods).await);
+        }
+        (Err(failure), _) | (_, Err(failure)) => {
+            findings.push(Finding::of_failure(CheckId::PodsInjected, failure));
+            add_unknown(&mut findings, Scope::Proxy, &line(failure));
+        }
+    }
     findings
 }
 
-/// Nothing is wrong in a namespace that there is not, but another one was meant.
-fn absent(only: &str, namespaces: &[Value]) -> Option<Finding> {
+/// Runs the checks that need the injector's settings and the namespaces.
+async fn injection(
+    target: &Target<'_>,
+    settings: &Value,
+    namespaces: &[Value],
+    pods: &[Value],
+) -> [Finding; 4] {
+    let (kubernetes, only) = (target.kubernetes, target.only);
+    let marks: &[&str] = if settings["linkerdCompat"] == true {
+        &[MARK, LINKERDS_MARK]
+    } else {
+        &[MARK]
+    };
+    let injection = Injection {
+        namespaces,
+        marks,
+        only,
+    };
+    let is_checked = |one: &&Value| only.is_none_or(|only| one["metadata"]["name"] == only);
+    let understood = understood(kubernetes, namespaces.iter().filter(is_checked)).await;
+    // The API server admits every namespace while it cannot call the webhook.
+    let unvalidated = (!target.webhooks_work).then_some("the webhooks may not be reachable");
+    let image = settings["defaults"]["proxy-image"].as_str();
+    let image = image.or_else(|| settings["proxyImage"].as_str());
+    let meshed: Vec<&Value> = pods.iter().filter(|pod| is_injected(pod)).collect();
+    let current = outdated(&meshed, namespaces, image.unwrap_or_default());
+    let admitted = admitted::finding(kubernetes, &injection).await;
+    [
+        Finding::of(CheckId::NamespacesUnderstood, understood).unless(unvalidated),
+        Finding::of(CheckId::PodsAdmitted, admitted),
+        missing(&injection, pods),
+        current.unless(image.is_none().then_some("no sidecar image is configured")),
+    ]
+}
+
+/// Returns an error message if the namespace does not exist. It would otherwise look healthy.
+pub(super) fn absent(only: &str, namespaces: &[Value]) -> Option<String> {
     let names = namespaces.iter().map(|one| &one["metadata"]["name"]);
     let names: Vec<&str> = names.filter_map(Value::as_str).collect();
     if names.contains(&only) {
@@ -91,8 +167,7 @@ fn absent(only: &str, namespaces: &[Value]) -> Option<Finding> {
     }
     let near = nearest(only, &names).map(|near| format!("; did you mean `{near}`?"));
     let near = near.unwrap_or_default();
-    let detail = format!("namespace {only} not found{near}");
-    Some(Finding::failed("pods-injected", detail))
+    Some(format!("namespace {only} not found{near}"))
 }
 
 fn names<'a>(pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
@@ -117,15 +192,23 @@ async fn understood<'a>(
     let tried = stream::iter(tried).map(async |(namespace, alike)| {
         let refusal = kubernetes.refusal("/api/v1/namespaces", &alike).await?;
         let name = namespace["metadata"]["name"].as_str().unwrap_or_default();
-        Ok(refusal.and_then(|text| Some(format!("{name} ({})", text.split_once(REFUSED)?.1))))
+        Ok::<_, Failure>(refusal.map(|text| (name, text)))
     });
-    let wrong: Vec<Option<String>> = tried.buffered(AT_ONCE).try_collect().await?;
+    let refusals: Vec<Option<(&str, String)>> = tried.buffered(AT_ONCE).try_collect().await?;
+    let (mut wrong, mut gap) = (Vec::new(), None);
+    for (name, text) in refusals.iter().flatten() {
+        match text.split_once(REFUSED) {
+            Some((_, problem)) => wrong.push(format!("{name} ({problem})")),
+            // Something else rejected the trial, perhaps before a controller saw it.
+            None => gap = Some(text.as_str()),
+        }
+    }
     Ok(Finding::about(
-        "namespaces-understood",
-        &wrong.into_iter().flatten().collect::<Vec<_>>(),
+        CheckId::NamespacesUnderstood,
+        &wrong,
         "the injection annotations and labels on namespaces are valid",
         "pods in these namespaces are rejected or get no sidecar; fix this with `kubectl annotate` or `kubectl label`",
-    ))
+    ).unless(gap))
 }
 
 /// A namespace that says of its pods what this one does; nothing where that is nothing.
@@ -148,22 +231,13 @@ fn alike(namespace: &Value) -> Option<Value> {
     })
 }
 
-/// Pods that were made while their namespace was not marked yet, or while no injector answered.
-fn missing(namespaces: &[Value], pods: &[Value], marks: &[&str]) -> Finding {
-    let is_wanted = |pod: &Value| {
-        let own = pod["metadata"]["namespace"].as_str();
-        let namespace = namespaces
-            .iter()
-            .find(|one| one["metadata"]["name"].as_str() == own);
-        let asked = marked(pod, marks).or_else(|| marked(namespace?, marks));
-        // Linkerd's `ingress` asks for one, too.
-        matches!(asked, Some("enabled" | "ingress"))
-    };
+/// Finds pods that were created before injection was enabled, or while no injector responded.
+fn missing(injection: &Injection<'_>, pods: &[Value]) -> Finding {
     let wrong = pods
         .iter()
-        .filter(|pod| is_wanted(pod) && !is_injected(pod) && can_have_sidecar(pod));
+        .filter(|pod| !is_injected(pod) && injection.wants(&pod["metadata"]["namespace"], pod));
     Finding::about(
-        "pods-injected",
+        CheckId::PodsInjected,
         &names(wrong),
         "every pod with injection enabled has a sidecar",
         "injection is enabled, but the pod has no sidecar; restart it (`kubectl rollout restart`), and check its events for why the injector skipped it",
@@ -183,7 +257,7 @@ fn unready(meshed: &[&Value]) -> Finding {
         .iter()
         .filter(|pod| !is_ready(pod) && !is_proxy_ready(pod));
     Finding::about(
-        "sidecars-ready",
+        CheckId::SidecarsReady,
         &names(wrong.copied()),
         &format!("{} with sidecars", counted(meshed.len(), "pod", "pods")),
         "the sidecar is not ready; `kubectl logs POD -c maille-proxy` shows what it is waiting for",
@@ -219,7 +293,7 @@ fn outdated(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
     let remedy =
         format!("the sidecar image is not {image}; restart these pods (`kubectl rollout restart`)");
     Finding::about(
-        "sidecars-current",
+        CheckId::SidecarsCurrent,
         &names(wrong.copied()),
         "every sidecar runs the current version",
         &remedy,
@@ -239,6 +313,15 @@ mod tests {
     use super::*;
     use crate::commands::pod::INJECTED;
 
+    fn missing(namespaces: &[Value], pods: &[Value], marks: &[&str]) -> Finding {
+        let injection = Injection {
+            namespaces,
+            marks,
+            only: None,
+        };
+        super::missing(&injection, pods)
+    }
+
     fn pod(name: &str, annotations: Value) -> Value {
         let metadata = json!({"namespace": "shop", "name": name, "annotations": annotations});
         json!({"metadata": metadata, "spec": {}})
@@ -248,7 +331,7 @@ mod tests {
     fn a_namespace_that_there_is_not_is_not_healthy() {
         let namespaces = ["bank", "shop"].map(|name| json!({"metadata": {"name": name}}));
         assert!(absent("shop", &namespaces).is_none());
-        let told = |only: &str| absent(only, &namespaces).map(|finding| finding.detail);
+        let told = |only: &str| absent(only, &namespaces);
         let near = "namespace shpo not found; did you mean `shop`?";
         assert_eq!(told("shpo").as_deref(), Some(near));
         assert_eq!(told("x").as_deref(), Some("namespace x not found"));
@@ -259,7 +342,7 @@ mod tests {
         let check = |namespace: Value, pod: Value, passed: bool| {
             let namespace = json!({"metadata": {"name": "shop", "annotations": namespace}});
             assert_eq!(
-                missing(&[namespace], std::slice::from_ref(&pod), &[MARK]).passed,
+                missing(&[namespace], std::slice::from_ref(&pod), &[MARK]).passed(),
                 passed,
                 "{pod}"
             );
@@ -287,7 +370,7 @@ mod tests {
         let check = |annotations: Value, marks: &[&str], passed: bool| {
             let pods = [pod("a", annotations)];
             let finding = missing(std::slice::from_ref(&namespace), &pods, marks);
-            assert_eq!(finding.passed, passed, "{pods:?}");
+            assert_eq!(finding.passed(), passed, "{pods:?}");
         };
         let both = [MARK, LINKERDS_MARK];
         let out = || json!({LINKERDS_MARK: "disabled"});
@@ -317,16 +400,16 @@ mod tests {
         let mut old = pod("a", Value::Null);
         old["spec"]["initContainers"] = json!([{"name": "maille-proxy", "image": "x:1"}]);
         let finding = outdated(&[&old], &[], "x:2");
-        assert!(finding.passed && finding.warning, "{finding:?}");
+        assert!(finding.passed() && finding.is_warning(), "{finding:?}");
         assert!(
             finding
                 .detail
                 .starts_with("shop/a: the sidecar image is not x:2")
         );
-        assert!(!outdated(&[&old], &[], "x:1").warning);
+        assert!(!outdated(&[&old], &[], "x:1").is_warning());
         old["spec"]["initContainers"][0]["image"] = json!("x:1@sha256:0a");
-        assert!(!outdated(&[&old], &[], "x:1").warning);
-        assert!(outdated(&[&old], &[], "x:2").warning);
+        assert!(!outdated(&[&old], &[], "x:1").is_warning());
+        assert!(outdated(&[&old], &[], "x:2").is_warning());
     }
 
     #[test]
@@ -340,7 +423,7 @@ mod tests {
             |image: &str| json!({"metadata": {"name": "shop", "annotations": {IMAGE: image}}});
         let check = |annotations: Value, namespaces: &[Value], fine: bool| {
             let finding = outdated(&[&with(annotations)], namespaces, "x:2");
-            assert_eq!(!finding.warning, fine, "{finding:?}");
+            assert_eq!(!finding.is_warning(), fine, "{finding:?}");
         };
         check(json!({IMAGE: "x:1"}), &[], true);
         check(Value::Null, &[shop("x:1")], true);
@@ -355,7 +438,7 @@ mod tests {
                 json!([{"name": "maille-proxy", "ready": ready}]);
             pod
         };
-        assert!(unready(&[&with(true)]).passed);
-        assert!(!unready(&[&with(false)]).passed);
+        assert!(unready(&[&with(true)]).passed());
+        assert!(!unready(&[&with(false)]).passed());
     }
 }

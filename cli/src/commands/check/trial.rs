@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Finding;
+use super::{CheckId, Finding};
 use crate::failure::Outcome;
 use crate::inject::MARK;
 use crate::kubernetes::Kubernetes;
@@ -38,12 +38,12 @@ fn judge(namespace: &str, refusals: &[String]) -> Finding {
         ),
         _ => (
             "even a pod without a sidecar, so sidecars could not be tested",
-            "try another namespace, using a kubeconfig context that selects it",
+            "fix that first, or test another namespace with -n",
         ),
     };
     let why = refusals.last().map(String::as_str).unwrap_or_default();
     Finding::new(
-        "sidecars-allowed",
+        CheckId::SidecarsAllowed,
         refusals.is_empty(),
         format!("namespace {namespace} admits pods with sidecars"),
         format!("namespace {namespace} rejects {what}: {why}; {remedy}"),
@@ -62,19 +62,21 @@ fn pod(added: usize) -> Value {
         "runAsUser": 2740,
         "seccompProfile": {"type": "RuntimeDefault"},
     });
+    // The injector adds limits where a quota requires them.
     let needs = json!({"cpu": "20m", "memory": "24Mi"});
+    let resources = json!({"requests": needs, "limits": needs});
     let mut more = rights.clone();
     more["capabilities"]["add"] = json!(["NET_ADMIN", "NET_RAW"]);
     more["runAsNonRoot"] = json!(false);
     more["runAsUser"] = json!(0);
     // An API server that does not know such sidecars takes no probe of an init container.
     let sidecar = json!({
-        "name": "maille-proxy", "image": IMAGE, "securityContext": rights, "resources": {"requests": needs},
+        "name": "maille-proxy", "image": IMAGE, "securityContext": rights, "resources": resources,
         "restartPolicy": "Always", "readinessProbe": {"httpGet": {"path": "/ready", "port": 4791}},
     });
-    let init = json!({"name": "maille-init", "image": IMAGE, "securityContext": more, "resources": {"requests": needs}});
+    let init = json!({"name": "maille-init", "image": IMAGE, "securityContext": more, "resources": resources});
     let own = json!({
-        "name": "app", "image": IMAGE, "securityContext": rights, "resources": {"requests": needs, "limits": needs},
+        "name": "app", "image": IMAGE, "securityContext": rights, "resources": resources,
         "lifecycle": {"preStop": {"sleep": {"seconds": 6}}},
     });
     let added: Vec<Value> = [sidecar, init].into_iter().take(added).collect();
@@ -95,8 +97,8 @@ mod tests {
         let check = |refusals: &[&str], fine: bool, words: &str| {
             let refusals: Vec<String> = refusals.iter().map(|&one| one.to_owned()).collect();
             let finding = judge("shop", &refusals);
-            assert_eq!(!finding.warning, fine, "{finding:?}");
-            assert!(finding.passed, "{finding:?}");
+            assert_eq!(!finding.is_warning(), fine, "{finding:?}");
+            assert!(finding.passed(), "{finding:?}");
             assert!(finding.detail.contains(words), "{finding:?}");
         };
         check(&[], true, "shop admits pods with sidecars");

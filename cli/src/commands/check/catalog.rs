@@ -1,0 +1,148 @@
+//! The list of all checks. `maille check --list` prints it, and a test requires that each entry
+//! has a test which makes it fail.
+
+use serde::{Serialize, Serializer};
+
+use crate::failure::Outcome;
+use crate::printer::{Printer, Rows};
+
+/// The situation in which a check runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// With `--pre`.
+    Pre,
+    /// When the controllers run on Kubernetes.
+    Kubernetes,
+    /// For every mesh.
+    Mesh,
+    /// With `--proxy`.
+    Proxy,
+}
+
+macro_rules! checks {
+    ($($scope:ident { $($id:ident $name:literal $verifies:literal)* })*) => {
+        /// A check of `maille check`.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(super) enum CheckId {
+            $($($id,)*)*
+        }
+
+        /// One entry for each `CheckId`, in the same order.
+        const CATALOG: &[Entry] = &[$($(Entry {
+            id: CheckId::$id,
+            name: $name,
+            scope: Scope::$scope,
+            verifies: $verifies,
+        },)*)*];
+    };
+}
+
+checks! {
+    Pre {
+        KubernetesVersion "kubernetes-version" "Kubernetes is recent enough"
+        Rights "rights" "you may create everything that an installation needs"
+        Storage "storage" "there is a default storage class"
+        PodSecurity "pod-security" "no Pod Security level forbids the init container"
+        OtherMeshes "other-meshes" "no other mesh injects sidecars"
+        ClusterClocks "clocks" "this machine and the nodes agree with the API server's clock"
+        NotInstalled "not-installed" "Maille is not installed yet"
+        NodeVersions "node-versions" "all kubelets are recent enough"
+        Architectures "architectures" "all nodes have the same architecture"
+        ClusterDomain "cluster-domain" "the cluster domain is the chart's default"
+        SidecarsAllowed "sidecars-allowed" "the namespace admits a pod with a sidecar"
+        OpenShift "openshift" "the cluster does not need the settings for OpenShift"
+        NetworkPolicies "network-policies" "no NetworkPolicy would block sidecars"
+    }
+    Kubernetes {
+        ControllersRun "controllers-run" "all controller pods are ready"
+        WebhooksRegistered "webhooks-registered" "the webhooks exist and have a caBundle"
+        WebhooksCalled "webhooks-called" "the API server can call the webhooks"
+        KindsCurrent "kinds-current" "Maille's CRDs are installed and up to date"
+        GatewayApi "gateway-api" "a supported Gateway API is installed (also with --pre)"
+        ServicesSeen "services-seen" "Cilium or Calico does not hide Services (also with --pre)"
+        NodesRedirect "nodes-redirect" "the CNI plugin, if enabled, is ready on every node"
+        RootsSpread "roots-spread" "webhooks and namespaces have the current roots"
+        PlainTextTaken "plain-text-taken" "strict mTLS blocks no webhook or external client"
+    }
+    Mesh {
+        ControllersAnswer "controllers-answer" "every listed controller responds"
+        OneLeader "one-leader" "a quorum confirms one leader"
+        OneCluster "one-cluster" "all listed controllers belong to one cluster"
+        SameMesh "same-mesh" "the controllers' states are identical"
+        ControllerClocks "clocks" "the controllers agree with this machine's clock"
+        Rollout "rollout" "no staged rollout is open"
+        KeysUnsealed "keys-unsealed" "every controller can decrypt the root key"
+        DiskSpace "disk-space" "every controller has free disk space for writes"
+        MembersReachable "members-reachable" "the leader reaches every member"
+        MembersCurrent "members-current" "no member lags behind the leader"
+        OneMayFail "one-may-fail" "the quorum survives the loss of one more voter"
+        OneVersion "one-version" "all controllers run the same version"
+        SameVersionHere "same-version-here" "this CLI has the controllers' version"
+        RootsValid "roots-valid" "the root CA is valid for at least 30 more days"
+        ProxiesConnected "proxies-connected" "every registered workload is connected"
+        ProxiesCurrent "proxies-current" "no proxy lags"
+        ProxiesAccept "proxies-accept" "no proxy rejects its configuration"
+        ProxiesRead "proxies-read" "all proxies support the mesh's feature level"
+        CertificatesValid "certificates-valid" "no workload certificate has expired"
+        CertificatesRenew "certificates-renew" "no certificate renewal is overdue"
+        ServicesHealthy "services-healthy" "every Service port has a healthy endpoint"
+        AdministratorValid "administrator-valid" "your admin certificate does not expire soon"
+    }
+    Proxy {
+        NamespacesUnderstood "namespaces-understood" "namespaces have valid injection settings"
+        PodsAdmitted "pods-admitted" "no quota or admission rule rejects meshed pods"
+        PodsInjected "pods-injected" "every pod with injection enabled has a sidecar"
+        SidecarsReady "sidecars-ready" "every sidecar is ready"
+        SidecarsCurrent "sidecars-current" "every sidecar runs the current image"
+        MeshPortOpen "mesh-port-open" "no NetworkPolicy blocks sidecars"
+        ScrapePortsOpen "scrape-ports-open" "strict mTLS closes no port that Prometheus scrapes"
+    }
+}
+
+#[derive(Serialize)]
+struct Entry {
+    #[serde(skip)]
+    id: CheckId,
+    name: &'static str,
+    scope: Scope,
+    verifies: &'static str,
+}
+
+impl CheckId {
+    pub(super) fn name(self) -> &'static str {
+        CATALOG[self as usize].name
+    }
+}
+
+impl Scope {
+    pub(super) fn checks(self) -> impl Iterator<Item = CheckId> {
+        let entries = CATALOG.iter().filter(move |entry| entry.scope == self);
+        entries.map(|entry| entry.id)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Scope::Pre => "pre",
+            Scope::Kubernetes => "kubernetes",
+            Scope::Mesh => "mesh",
+            Scope::Proxy => "proxy",
+        }
+    }
+}
+
+impl Serialize for Scope {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// Prints all checks.
+pub(in crate::commands) fn list(printer: Printer) -> Outcome {
+    printer.result(&CATALOG, || {
+        let mut rows = Rows::new(["check", "scope", "verifies that"]);
+        for entry in CATALOG {
+            rows.push([entry.name, entry.scope.name(), entry.verifies]);
+        }
+        rows
+    })
+}

@@ -1,0 +1,207 @@
+//! Checks of what each controller reports about itself. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::survey::{Controller, Survey};
+use super::{CheckId, Finding};
+use crate::printer::counted;
+
+/// Certificates and leases need clocks that agree.
+const MAX_SKEW_MILLIS: i64 = 2_000;
+/// A disk gets a warning below this multiple of its reserve, while there is still time to act.
+const LOW_DISK_FACTOR: u64 = 2;
+
+pub(super) fn reachable(survey: &Survey) -> Finding {
+    Finding::new(
+        CheckId::ControllersAnswer,
+        survey.errors.is_empty(),
+        format!("{0} of {0} reachable", survey.controllers.len()),
+        format!(
+            "{}; start these controllers, or remove them from the endpoints file",
+            survey.errors.join("; ")
+        ),
+    )
+}
+
+/// Runs the checks. `gap` names the controllers that the survey does not cover.
+pub(super) fn findings(survey: &Survey, gap: Option<&str>) -> Vec<Finding> {
+    let all = &survey.controllers;
+    vec![
+        one_leader(survey),
+        one_cluster(all).unless(gap.filter(|_| !survey.errors.is_empty())),
+        same_mesh(all).unless(gap),
+        clocks(all).unless(gap),
+        keys_unsealed(all).unless(gap),
+        disk_space(all).unless(gap),
+    ]
+}
+
+/// A controller remembers its leader after the quorum is lost, so the name alone proves nothing.
+fn one_leader(survey: &Survey) -> Finding {
+    let all = survey.controllers.iter();
+    let leaders: BTreeSet<&str> = all.map(|one| one.status.leader.as_str()).collect();
+    let isolated = names(&survey.controllers, |one| !one.health.has_quorum);
+    let problem = if !isolated.is_empty() {
+        format!(
+            "{} cannot reach a leader with a quorum",
+            isolated.join(", ")
+        )
+    } else {
+        let names = leaders.iter();
+        let names = names.map(|name| if name.is_empty() { "no leader" } else { *name });
+        let names = names.collect::<Vec<_>>().join(", ");
+        format!("no single leader: the controllers report {names}")
+    };
+    Finding::new(
+        CheckId::OneLeader,
+        isolated.is_empty() && leaders.len() == 1 && !leaders.contains(""),
+        format!("{} is the leader", leaders.first().unwrap_or(&"")),
+        format!(
+            "{problem}; a quorum of voters must be running and able to reach each other on the \
+             peer port; if a majority have permanently lost their data, see \
+             docs/guides/backup-and-restore.md"
+        ),
+    )
+}
+
+fn one_cluster(all: &[Controller]) -> Finding {
+    let statuses = all.iter().map(|one| &one.status);
+    let clusters: BTreeSet<_> = statuses
+        .map(|status| (status.trust_domain.as_str(), &status.cluster_id))
+        .collect();
+    let domain = clusters.first().map_or("", |(domain, _)| domain);
+    Finding::new(
+        CheckId::OneCluster,
+        clusters.len() == 1,
+        format!("trust domain {domain}"),
+        "the endpoints belong to different clusters; correct the endpoints file".to_owned(),
+    )
+}
+
+/// Compares hashes that were taken at the same index: the current one of a small mesh, and the
+/// periodic digest of any mesh.
+fn same_mesh(all: &[Controller]) -> Finding {
+    let index_of = |one: &Controller| one.status.state.as_ref().map_or(0, |state| state.index);
+    let mut hashes = BTreeMap::<(&str, u64), Vec<&str>>::new();
+    for one in all {
+        if !one.status.mesh_hash.is_empty() {
+            let at = hashes.entry(("mesh index", index_of(one))).or_default();
+            at.push(&one.status.mesh_hash);
+        }
+        if let Some(digest) = &one.health.digest {
+            let at = hashes.entry(("log index", digest.log_index)).or_default();
+            at.push(&digest.sha256);
+        }
+    }
+    let differs = |hashes: &[&str]| hashes.windows(2).any(|pair| pair[0] != pair[1]);
+    if let Some(((kind, index), _)) = hashes.iter().rfind(|(_, hashes)| differs(hashes)) {
+        let detail = format!(
+            "the controllers have different state at {kind} {index}; save a snapshot from each and \
+             report this as a bug"
+        );
+        return Finding::failed(CheckId::SameMesh, detail);
+    }
+    let common = hashes.iter().rfind(|(_, hashes)| hashes.len() == all.len());
+    let good = match (common, all) {
+        (_, [only]) => format!("mesh index {}", index_of(only)),
+        (Some(((kind, index), _)), _) => format!("identical at {kind} {index}"),
+        (None, _) => {
+            let reason = "the controllers have no hash of a common index yet; try again later";
+            return Finding::unknown(CheckId::SameMesh, reason);
+        }
+    };
+    Finding::new(CheckId::SameMesh, true, good, String::new())
+}
+
+fn clocks(all: &[Controller]) -> Finding {
+    let wrong = all.iter().filter_map(|one| {
+        let skew = one
+            .skew_millis
+            .filter(|skew| skew.abs() > MAX_SKEW_MILLIS)?;
+        Some(format!("{} ({:+} s)", one.name, skew / 1_000))
+    });
+    let clocks = counted(all.len(), "controller clock", "controller clocks");
+    let gap = missing(all, |one| one.skew_millis.is_none(), "reported no time");
+    Finding::about(
+        CheckId::ControllerClocks,
+        &wrong.collect::<Vec<_>>(),
+        &format!("{clocks} in sync with this machine"),
+        "the clock differs from this machine's; certificates require synchronized clocks, so \
+         enable time synchronization (NTP)",
+    )
+    .or_warning()
+    .unless(gap.as_deref())
+}
+
+/// A controller also cannot sign until a quorum has recorded its issuing certificate. That says
+/// nothing about its key.
+fn keys_unsealed(all: &[Controller]) -> Finding {
+    let wrong = all.iter().filter(|one| one.status.sealed);
+    let wrong = wrong.filter_map(|one| match one.health.key_error.as_str() {
+        "" if !one.health.has_quorum => None,
+        "" => Some(format!(
+            "{} has no issuing certificate; check its log",
+            one.name
+        )),
+        error => Some(format!(
+            "{} cannot decrypt the root key ({error}); configure this cluster's key-encryption key \
+             there",
+            one.name
+        )),
+    });
+    let wrong: Vec<String> = wrong.collect();
+    let waiting = "cannot get an issuing certificate without a quorum";
+    let gap = missing(all, |one| one.status.sealed, waiting);
+    Finding::new(
+        CheckId::KeysUnsealed,
+        wrong.is_empty(),
+        "every controller can decrypt the root key".to_owned(),
+        wrong.join("; "),
+    )
+    .unless(gap.as_deref())
+}
+
+fn disk_space(all: &[Controller]) -> Finding {
+    let below = |factor: u64| -> Vec<String> {
+        let low = all.iter().filter_map(|one| {
+            let disk = one.health.disk?;
+            let (free, needed) = (disk.free_bytes >> 20, disk.reserved_bytes >> 20);
+            let is_low = disk.free_bytes < disk.reserved_bytes.saturating_mul(factor);
+            is_low.then(|| format!("{} ({free} MiB free, {needed} MiB needed)", one.name))
+        });
+        low.collect()
+    };
+    let about = |low: &[String], problem: &str| {
+        let remedy = format!("{problem}; free up space or enlarge the volume");
+        let good = "every controller has free disk space";
+        Finding::about(CheckId::DiskSpace, low, good, &remedy)
+    };
+    let full = below(1);
+    if !full.is_empty() {
+        return about(
+            &full,
+            "the disk is full, so it rejects writes as the leader",
+        );
+    }
+    let gap = missing(
+        all,
+        |one| one.health.disk.is_none(),
+        "reported no disk space",
+    );
+    let finding = about(&below(LOW_DISK_FACTOR), "the disk is nearly full");
+    finding.or_warning().unless(gap.as_deref())
+}
+
+fn names(all: &[Controller], matches: impl Fn(&Controller) -> bool) -> Vec<&str> {
+    let matching = all.iter().filter(|one| matches(one));
+    matching.map(|one| one.name.as_str()).collect()
+}
+
+/// Names the controllers that lack the data for a check, if any do.
+fn missing(all: &[Controller], lacks: impl Fn(&Controller) -> bool, why: &str) -> Option<String> {
+    let names = names(all, lacks);
+    (!names.is_empty()).then(|| format!("{} {why}", names.join(", ")))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,183 @@
+//! The result of one check.
+
+use tonic::{Code, Status};
+
+use super::{CheckId, Scope};
+use crate::failure::{Exit, Failure, Outcome};
+
+/// Objects named in one finding. The rest are counted.
+const MAX_NAMES: usize = 5;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Ok,
+    /// Something may be wrong, but the command succeeds.
+    Warning,
+    /// The check could not be evaluated. The command succeeds unless another check fails.
+    Unknown,
+    Failed,
+}
+
+#[derive(Debug)]
+pub(super) struct Finding {
+    pub(super) id: CheckId,
+    pub(super) verdict: Verdict,
+    pub(super) detail: String,
+}
+
+impl Finding {
+    pub(super) fn new(id: CheckId, passed: bool, good: String, bad: String) -> Finding {
+        let (verdict, detail) = if passed {
+            (Verdict::Ok, good)
+        } else {
+            (Verdict::Failed, bad)
+        };
+        Finding {
+            id,
+            verdict,
+            detail,
+        }
+    }
+
+    pub(super) fn failed(id: CheckId, detail: String) -> Finding {
+        Finding::new(id, false, String::new(), detail)
+    }
+
+    pub(super) fn unknown(id: CheckId, reason: &str) -> Finding {
+        Finding {
+            id,
+            verdict: Verdict::Unknown,
+            detail: format!("not evaluated: {reason}"),
+        }
+    }
+
+    /// Fails if any object is `wrong`, and names the first few.
+    pub(super) fn about(id: CheckId, wrong: &[String], good: &str, remedy: &str) -> Finding {
+        let bad = format!("{}: {remedy}", some(wrong));
+        Finding::new(id, wrong.is_empty(), good.to_owned(), bad)
+    }
+
+    /// Unwraps the result of a check that queries Kubernetes.
+    pub(super) fn of(id: CheckId, result: Outcome<Finding>) -> Finding {
+        result.unwrap_or_else(|failure| Finding::of_failure(id, &failure))
+    }
+
+    /// Reports a failed query. A missing permission is no fault of the mesh; any other error is.
+    pub(super) fn of_failure(id: CheckId, failure: &Failure) -> Finding {
+        Finding::unknown(id, &line(failure)).failing_if(failure.exit() != Exit::Denied)
+    }
+
+    /// Reports a failed call to a controller.
+    pub(super) fn of_status(id: CheckId, status: &Status) -> Finding {
+        match status.code() {
+            Code::Unimplemented => Finding::unknown(id, "the controller is too old; upgrade it"),
+            code => {
+                Finding::unknown(id, status.message()).failing_if(code != Code::PermissionDenied)
+            }
+        }
+    }
+
+    /// Turns a failure into a warning.
+    pub(super) fn or_warning(mut self) -> Finding {
+        if self.is_failed() {
+            self.verdict = Verdict::Warning;
+        }
+        self
+    }
+
+    /// Withdraws an `ok` that rests on incomplete data. `gap` says what is missing, if anything.
+    pub(super) fn unless(self, gap: Option<&str>) -> Finding {
+        match gap {
+            Some(reason) if self.verdict == Verdict::Ok => Finding::unknown(self.id, reason),
+            _ => self,
+        }
+    }
+
+    pub(super) fn is_failed(&self) -> bool {
+        self.verdict == Verdict::Failed
+    }
+
+    pub(super) fn passed(&self) -> bool {
+        matches!(self.verdict, Verdict::Ok | Verdict::Warning)
+    }
+
+    fn failing_if(mut self, fails: bool) -> Finding {
+        if fails {
+            self.verdict = Verdict::Failed;
+        }
+        self
+    }
+}
+
+/// Adds an `unknown` for each check of `scope` that has no finding.
+pub(super) fn add_unknown(findings: &mut Vec<Finding>, scope: Scope, reason: &str) {
+    for id in scope.checks() {
+        if !findings.iter().any(|finding| finding.id == id) {
+            findings.push(Finding::unknown(id, reason));
+        }
+    }
+}
+
+/// Formats a failure for a table cell.
+pub(super) fn line(failure: &Failure) -> String {
+    failure.to_string().replace('\n', "; ")
+}
+
+/// Lists the first few names.
+pub(super) fn some(names: &[String]) -> String {
+    some_of(names, names.len())
+}
+
+/// Lists the first few of `total` names.
+pub(super) fn some_of(names: &[String], total: usize) -> String {
+    let shown = &names[..names.len().min(MAX_NAMES)];
+    match total.saturating_sub(shown.len()) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Finding {
+        pub(in crate::commands::check) fn is_warning(&self) -> bool {
+            self.verdict == Verdict::Warning
+        }
+    }
+
+    const ID: CheckId = CheckId::PodsInjected;
+
+    #[test]
+    fn a_failed_query_never_passes() {
+        let of = |exit: Exit| {
+            let failure = Failure::new(exit, "cannot list pods").next("ask for access");
+            Finding::of(ID, Err(failure))
+        };
+        let denied = of(Exit::Denied);
+        assert_eq!(denied.verdict, Verdict::Unknown);
+        let expected = "not evaluated: cannot list pods; ask for access";
+        assert_eq!(denied.detail, expected);
+        assert_eq!(of(Exit::Unreachable).verdict, Verdict::Failed);
+        for (code, expected) in [
+            (Code::Unimplemented, Verdict::Unknown),
+            (Code::PermissionDenied, Verdict::Unknown),
+            (Code::Unavailable, Verdict::Failed),
+        ] {
+            let finding = Finding::of_status(ID, &Status::new(code, ""));
+            assert_eq!(finding.verdict, expected, "{code}");
+        }
+    }
+
+    #[test]
+    fn incomplete_data_withdraws_an_ok_and_keeps_a_failure() {
+        let verdict = |passed: bool, gap: Option<&str>| {
+            let finding = Finding::new(ID, passed, String::new(), String::new());
+            finding.unless(gap).verdict
+        };
+        assert_eq!(verdict(true, None), Verdict::Ok);
+        assert_eq!(verdict(true, Some("c2 is down")), Verdict::Unknown);
+        assert_eq!(verdict(false, Some("c2 is down")), Verdict::Failed);
+    }
+}

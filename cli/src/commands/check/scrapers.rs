@@ -1,0 +1,153 @@
+//! Finds the ports that Prometheus scrapes and strict mTLS closes.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use xds_api::generated::maille::v1 as api;
+
+use super::network::{named, selects};
+use super::plain_text::{is_skipped, strict_ports};
+use super::{CheckId, Finding};
+use crate::cluster::Cluster;
+use crate::failure::Outcome;
+use crate::kubernetes::Kubernetes;
+
+const ID: CheckId = CheckId::ScrapePortsOpen;
+/// The API of the Prometheus Operator.
+const MONITORING: &str = "/apis/monitoring.coreos.com/v1";
+/// The sidecar's own metrics port, which accepts plaintext in every mode.
+const SIDECAR_METRICS_PORT: u64 = 4791;
+
+/// The objects that declare scrape targets, besides the pods themselves.
+#[derive(Default)]
+struct Declarations {
+    services: Vec<Value>,
+    pod_monitors: Vec<Value>,
+    service_monitors: Vec<Value>,
+}
+
+/// Checks the `meshed` pods. `services` is the path of the Services in their namespaces.
+pub(super) async fn finding(
+    kubernetes: &Kubernetes,
+    cluster: &Cluster,
+    meshed: &[&Value],
+    services: &str,
+) -> Outcome<Finding> {
+    match strict_ports(cluster, &[], &[]).await {
+        Ok(strict) if strict.any_strict => {}
+        Ok(_) => return Ok(judge(&[])),
+        Err(status) => return Ok(Finding::of_status(ID, &status)),
+    }
+    // A monitor may select targets in other namespaces, so only a cluster-wide list is complete.
+    let pod_monitors = kubernetes.list(&format!("{MONITORING}/podmonitors")).await;
+    let service_monitors = format!("{MONITORING}/servicemonitors");
+    let service_monitors = kubernetes.list(&service_monitors).await;
+    let is_partial = pod_monitors.is_err() || service_monitors.is_err();
+    let declarations = Declarations {
+        services: kubernetes.list(services).await?,
+        pod_monitors: pod_monitors.unwrap_or_default(),
+        service_monitors: service_monitors.unwrap_or_default(),
+    };
+    let mut scraped = Vec::new();
+    for pod in meshed {
+        let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default().to_owned();
+        let ports = scraped_ports(pod, &declarations).into_iter();
+        let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
+        scraped.extend(ports.map(|port| api::NamedPort {
+            namespace: text("namespace"),
+            name: text("name"),
+            port: u32::try_from(port).unwrap_or_default(),
+        }));
+    }
+    let gap = is_partial.then_some("cannot list PodMonitors and ServiceMonitors");
+    Ok(match strict_ports(cluster, &[], &scraped).await {
+        Ok(strict) => judge(&strict.workload_ports).unless(gap),
+        Err(status) => Finding::of_status(ID, &status),
+    })
+}
+
+fn judge(closed: &[api::NamedPort]) -> Finding {
+    let describe =
+        |one: &api::NamedPort| format!("{}/{} (port {})", one.namespace, one.name, one.port);
+    Finding::about(
+        ID,
+        &closed.iter().map(describe).collect::<Vec<_>>(),
+        "strict mTLS closes no port that is marked for scraping",
+        "strict mTLS rejects scrapes from a Prometheus without a sidecar; inject one, or add an \
+         override to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], \
+         mode: Permissive}` (see docs/guides/strict-mtls.md)",
+    )
+    .or_warning()
+}
+
+fn scraped_ports(pod: &Value, declarations: &Declarations) -> BTreeSet<u64> {
+    let mut ports = BTreeSet::new();
+    let container_ports = items(&pod["spec"]["containers"]).flat_map(|one| items(&one["ports"]));
+    let container_ports = container_ports.filter_map(|port| port["containerPort"].as_u64());
+    ports.extend(annotated_ports(pod, container_ports));
+    for monitor in monitors_of(pod, &declarations.pod_monitors) {
+        for endpoint in items(&monitor["spec"]["podMetricsEndpoints"]) {
+            let fields = ["port", "portNumber", "targetPort"].into_iter();
+            ports.extend(fields.filter_map(|field| resolve(pod, &endpoint[field])));
+        }
+    }
+    let services = declarations.services.iter();
+    for service in services.filter(|service| is_endpoint(pod, service)) {
+        let service_ports = || items(&service["spec"]["ports"]);
+        let target = |port: &Value| resolve(pod, &port["targetPort"]);
+        ports.extend(annotated_ports(service, service_ports().filter_map(target)));
+        for monitor in monitors_of(service, &declarations.service_monitors) {
+            for endpoint in items(&monitor["spec"]["endpoints"]) {
+                let name = &endpoint["port"];
+                let port = service_ports().find(|port| name.is_string() && port["name"] == *name);
+                ports.extend(target(port.unwrap_or(endpoint)));
+            }
+        }
+    }
+    ports
+}
+
+/// Applies the `prometheus.io` annotations. Without a port, all `declared` ports are scraped.
+fn annotated_ports(object: &Value, declared: impl Iterator<Item = u64>) -> Vec<u64> {
+    let annotations = &object["metadata"]["annotations"];
+    if annotations["prometheus.io/scrape"] != "true" {
+        return Vec::new();
+    }
+    match annotations["prometheus.io/port"].as_str() {
+        Some(port) => port.parse::<u64>().into_iter().collect(),
+        None => declared.collect(),
+    }
+}
+
+fn monitors_of<'a>(target: &'a Value, monitors: &'a [Value]) -> impl Iterator<Item = &'a Value> {
+    let metadata = &target["metadata"];
+    monitors.iter().filter(move |monitor| {
+        let namespaces = &monitor["spec"]["namespaceSelector"];
+        let covers = match namespaces["matchNames"].as_array() {
+            _ if namespaces["any"] == true => true,
+            Some(names) if !names.is_empty() => names.contains(&metadata["namespace"]),
+            _ => monitor["metadata"]["namespace"] == metadata["namespace"],
+        };
+        covers && selects(&monitor["spec"]["selector"], &metadata["labels"])
+    })
+}
+
+fn is_endpoint(pod: &Value, service: &Value) -> bool {
+    let metadata = &pod["metadata"];
+    let matches = |(key, value): (&String, &Value)| metadata["labels"].get(key) == Some(value);
+    let selector = service["spec"]["selector"].as_object();
+    service["metadata"]["namespace"] == metadata["namespace"]
+        && selector.is_some_and(|selector| !selector.is_empty() && selector.iter().all(matches))
+}
+
+/// Resolves a port number, or the name of a container port.
+fn resolve(pod: &Value, port: &Value) -> Option<u64> {
+    port.as_u64().or_else(|| named(pod, port.as_str()?))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests;

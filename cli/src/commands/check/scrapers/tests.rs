@@ -1,0 +1,71 @@
+use serde_json::json;
+
+use super::*;
+
+fn metadata(annotations: Value) -> Value {
+    json!({"namespace": "shop", "labels": {"app": "api"}, "annotations": annotations})
+}
+
+fn service(annotations: Value) -> Value {
+    let ports = json!([{"name": "stats", "port": 80, "targetPort": "metrics"}]);
+    json!({"metadata": metadata(annotations), "spec": {"selector": {"app": "api"}, "ports": ports}})
+}
+
+fn monitor(namespaces: Value, list: &str, port: &str) -> Value {
+    let selector = json!({"matchLabels": {"app": "api"}});
+    json!({
+        "metadata": {"namespace": "monitoring"},
+        "spec": {"selector": selector, "namespaceSelector": namespaces, list: [{"port": port}]},
+    })
+}
+
+fn check(annotations: Value, declarations: Declarations, expected: &[u64]) {
+    let ports = json!([{"containerPort": 8080}, {"name": "metrics", "containerPort": 9090}]);
+    let pod =
+        json!({"metadata": metadata(annotations), "spec": {"containers": [{"ports": ports}]}});
+    let found = Vec::from_iter(scraped_ports(&pod, &declarations));
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn annotations_on_pods_and_services_mark_ports() {
+    let scrape = || json!({"prometheus.io/scrape": "true"});
+    let at = |scrape: &str| json!({"prometheus.io/scrape": scrape, "prometheus.io/port": "7000"});
+    check(Value::Null, Declarations::default(), &[]);
+    check(at("false"), Declarations::default(), &[]);
+    check(at("true"), Declarations::default(), &[7000]);
+    check(scrape(), Declarations::default(), &[8080, 9090]);
+    let with = |annotations: Value| Declarations {
+        services: vec![service(annotations)],
+        ..Declarations::default()
+    };
+    check(Value::Null, with(Value::Null), &[]);
+    check(Value::Null, with(scrape()), &[9090]);
+    check(Value::Null, with(at("true")), &[7000]);
+}
+
+#[test]
+fn monitors_mark_ports_in_the_namespaces_that_they_select() {
+    for (namespaces, expected) in [
+        (json!({"any": true}), &[9090][..]),
+        (json!({"matchNames": ["shop"]}), &[9090][..]),
+        (json!({"matchNames": ["bank"]}), &[][..]),
+        (Value::Null, &[][..]),
+    ] {
+        let of_pods = Declarations {
+            pod_monitors: vec![monitor(
+                namespaces.clone(),
+                "podMetricsEndpoints",
+                "metrics",
+            )],
+            ..Declarations::default()
+        };
+        check(Value::Null, of_pods, expected);
+        let of_services = Declarations {
+            services: vec![service(Value::Null)],
+            service_monitors: vec![monitor(namespaces, "endpoints", "stats")],
+            ..Declarations::default()
+        };
+        check(Value::Null, of_services, expected);
+    }
+}
