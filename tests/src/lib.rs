@@ -46,3 +46,5 @@ pub mod mesh;
 pub mod programs;
 
 pub mod kubernetes;
+
+pub mod check;

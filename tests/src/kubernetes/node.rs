@@ -17,6 +17,8 @@ pub(super) const SOCKET: &str = "/run/containerd/containerd.sock";
 pub(super) const PAUSE_IMAGE: &str = "localhost/pause:1";
 /// What the tests' own pods run: busybox.
 const BASE_IMAGE: &str = "localhost/busybox:1";
+/// Below the cluster's directory.
+const KUBELET_CONFIG: &str = "configuration/kubelet.json";
 
 impl Kubernetes {
     /// The container runtime, with the images that every cluster has.
@@ -58,6 +60,32 @@ impl Kubernetes {
         self.load(&base).await
     }
 
+    fn start_kubelet(&mut self) -> anyhow::Result<()> {
+        let directory = self.ground.directory();
+        let text = |path: &Path| path.to_string_lossy().into_owned();
+        let kubelet = arguments(&[
+            ("config", &text(&directory.join(KUBELET_CONFIG))),
+            ("kubeconfig", &text(&self.pki.kubeconfig("node"))),
+            ("root-dir", &text(&directory.join("kubelet"))),
+            ("hostname-override", NODE),
+            ("node-ip", NODE_ADDRESS),
+        ]);
+        self.part("kubelet", &self.programs.kubelet.clone(), &kubelet)
+    }
+
+    /// Restarts the kubelet with one field of its configuration changed.
+    ///
+    /// # Errors
+    /// The cluster has no kubelet, or it cannot be started.
+    pub async fn restart_kubelet(&mut self, field: &str, value: &str) -> anyhow::Result<()> {
+        self.end("kubelet").await?;
+        let file = self.ground.directory().join(KUBELET_CONFIG);
+        let mut config: serde_json::Value = serde_json::from_slice(&std::fs::read(&file)?)?;
+        config[field] = value.into();
+        std::fs::write(file, config.to_string())?;
+        self.start_kubelet()
+    }
+
     /// The kubelet, until its node is ready; then what makes services reachable by address and by name.
     pub(super) async fn start_node(&mut self) -> anyhow::Result<()> {
         let directory = self.ground.directory().to_owned();
@@ -67,16 +95,8 @@ impl Kubernetes {
         std::fs::write(configuration.join("resolv.conf"), resolver)?;
         let told = settings::kubelet(&directory, self.pki.directory(), &self.ground.cgroup());
         let text = |path: &Path| path.to_string_lossy().into_owned();
-        let file = configuration.join("kubelet.json");
-        std::fs::write(&file, told.to_string())?;
-        let kubelet = arguments(&[
-            ("config", &text(&file)),
-            ("kubeconfig", &text(&self.pki.kubeconfig("node"))),
-            ("root-dir", &text(&directory.join("kubelet"))),
-            ("hostname-override", NODE),
-            ("node-ip", NODE_ADDRESS),
-        ]);
-        self.part("kubelet", &self.programs.kubelet.clone(), &kubelet)?;
+        std::fs::write(directory.join(KUBELET_CONFIG), told.to_string())?;
+        self.start_kubelet()?;
         let file = configuration.join("proxy.json");
         let told = settings::proxy(&self.pki.kubeconfig("proxy"));
         std::fs::write(&file, told.to_string())?;

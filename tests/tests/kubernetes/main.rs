@@ -3,6 +3,7 @@
 //! Tests begin in the order of their names. Those in `calls` want the machine for themselves, and are the first: so they wait for no other to end.
 
 mod calls;
+mod check;
 mod cli;
 mod cni;
 mod demo;

@@ -4,6 +4,7 @@ use std::process::{Output, Stdio};
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
+use maille_tests::check::Checker;
 use maille_tests::mesh::{Mesh, ask, route};
 use maille_tests::sidecar::Kind;
 use rustix::process::Signal;
@@ -120,7 +121,9 @@ async fn what_an_envoy_refuses_fails_the_wait_with_its_own_words() -> anyhow::Re
     .await?;
     let named = "shop/caller (envoy) rejected RDS shop/waited:80: ";
     let told = [named, words, "fix the object"];
-    standing::found(&mesh.cluster, "proxies-accept ", &told).await?;
+    Checker::of(&mesh.cluster)
+        .fails("proxies-accept", &told)
+        .await?;
     // What it had stays in force there.
     let answer = ask(listen, "GET /").await?;
     ensure!(answer.header("x-mark") == "kept", "{answer:?}");

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::{Binaries, Grpc};
+use maille_tests::check::Checker;
 use maille_tests::client;
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
@@ -329,8 +330,8 @@ async fn a_rollout_that_was_left_is_seen_and_is_finished_or_aborted_by_hand() ->
         shown.out.contains("50%") && shown.out.contains("HTTPRoute shop/rolled"),
         "{shown:?}"
     );
-    let check = cluster.cli(&["check"]).await?;
-    ensure!(check.out.contains("maille rollout"), "{check:?}");
+    let words = ["at 50%", "maille rollout"];
+    Checker::of(&cluster).warns("rollout", &words).await?;
     let other = maille(&cluster, &["apply"], &marked("other")).await?;
     let told = String::from_utf8_lossy(&other.stderr).into_owned();
     ensure!(

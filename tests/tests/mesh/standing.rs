@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Grpc;
+use maille_tests::check::Checker;
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::mesh::{Mesh, NAMESPACE, object, route};
@@ -17,14 +18,10 @@ use maille_tests::programs::{Watcher, target};
 
 /// A push, a NACK, a lost stream.
 const SEEN_LIMIT: Duration = Duration::from_secs(30);
-/// `maille check` calls behind who has been for 30 s; a minute later its stream is closed.
-const CHECK_LIMIT: Duration = Duration::from_secs(60);
 /// The shortest life of a certificate.
 const LEAF: &str = "1m";
-/// That, with a renewal just before the quorum is lost, and a look.
-const ENDED_LIMIT: Duration = Duration::from_secs(240);
 
-/// What `maille proxies` says of one node: of each of its streams.
+/// Returns the entries of one node in `maille proxies`.
 async fn standing(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
     let listed = cluster.cli(&["proxies", "--output", "json"]).await?;
     let all: Vec<Value> = serde_json::from_str(&listed.out).context("proxies")?;
@@ -93,7 +90,9 @@ async fn who_is_behind_and_who_is_away_is_named(kind: Kind) -> anyhow::Result<()
     if kind == Kind::Envoy {
         // Its agent, which goes on, keeps the connection; a native sidecar's is closed before the check calls it behind.
         let named = ["shop/one (envoy)", "check its process"];
-        found(cluster, "proxies-current ", &named).await?;
+        Checker::of(cluster)
+            .fails("proxies-current", &named)
+            .await?;
     }
     running.signal(Signal::CONT)?;
     // Whoever was stopped has not renewed its lease, and who is registered no more is not missed.
@@ -165,18 +164,6 @@ fn marked(number: u64, expression: &str) -> String {
     route("one", &json!([marked, {"backendRefs": backends}]))
 }
 
-/// Waits until `maille check` fails, and all of this stands in one line of what it found.
-pub(crate) async fn found(cluster: &Cluster, check: &str, words: &[&str]) -> anyhow::Result<()> {
-    wait::patiently(&format!("{check} finds it"), CHECK_LIMIT, async || {
-        let found = cluster.cli(&["check"]).await?;
-        let mut lines = found.out.lines().filter(|line| line.starts_with(check));
-        let told = |line: &str| words.iter().all(|word| line.contains(word));
-        ensure!(found.code == Some(1) && lines.any(told), "{found:?}");
-        Ok::<_, anyhow::Error>(())
-    })
-    .await
-}
-
 /// Whether `maille get -o wide` says of the one object of a kind that it is not live at a client.
 async fn hangs_at(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Result<()> {
     let arguments = ["get", kind, "-n", NAMESPACE, "-o", "wide"];
@@ -211,7 +198,10 @@ async fn a_grpc_program_that_is_behind_or_refuses_is_named() -> anyhow::Result<(
     until(&cluster, &node, "is behind", behind).await?;
     hangs_at(&cluster, "HTTPRoute", &node).await?;
     let named = format!("{node} (gRPC");
-    found(&cluster, "proxies-current ", &[&named, "check its process"]).await?;
+    let check = Checker::of(&cluster);
+    check
+        .fails("proxies-current", &[&named, "check its process"])
+        .await?;
     program.signal(Signal::CONT)?;
     let current = |own: &Value| is_program(own) && own["behindSeconds"] == 0;
     until(&cluster, &node, "is not behind any more", current).await?;
@@ -224,12 +214,8 @@ async fn a_grpc_program_that_is_behind_or_refuses_is_named() -> anyhow::Result<(
     };
     until(&cluster, &node, "has refused it", refused).await?;
     hangs_at(&cluster, "HTTPRoute", &node).await?;
-    found(
-        &cluster,
-        "proxies-accept ",
-        &[&named, "rejected RDS", words, "fix the object"],
-    )
-    .await?;
+    let rejected = [named.as_str(), "rejected RDS", words, "fix the object"];
+    check.fails("proxies-accept", &rejected).await?;
 
     cluster.apply(&marked(4, "/a{1000}")).await?;
     let mended = |own: &Value| is_program(own) && own["lastNack"] == "";
@@ -261,18 +247,12 @@ pub(crate) async fn whose_certificate_has_ended_is_named() -> anyhow::Result<()>
     for gone in [1, 2] {
         cluster.kill(gone).await?;
     }
-    wait::patiently("every certificate has ended", ENDED_LIMIT, async || {
-        let check = cluster.cli(&["check"]).await?;
-        let mut lines = check.out.lines();
-        let line = lines.find(|line| line.starts_with("certificates-valid "));
-        let line = line.with_context(|| format!("{check:?}"))?;
-        let named = sidecars.iter().all(|one| line.contains(&one.node()));
-        ensure!(named && line.contains("FAILED"), "{line}");
-        ensure!(
-            line.contains("give the workload a new join token"),
-            "{line}"
-        );
-        Ok::<_, anyhow::Error>(())
-    })
-    .await
+    let check = Checker::of(&cluster);
+    check
+        .fails("certificates-renew", &["has not been renewed"])
+        .await?;
+    let nodes: Vec<String> = sidecars.iter().map(Sidecar::node).collect();
+    let mut words: Vec<&str> = nodes.iter().map(String::as_str).collect();
+    words.push("give the workload a new join token");
+    check.fails("certificates-valid", &words).await.map(drop)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
+use maille_tests::check::Checker;
 use maille_tests::cluster::{self, Cluster, TRUST_DOMAIN, writer};
 use maille_tests::mesh::{NAMESPACE, object, route, service};
 use maille_tests::process::{self, Finished};
@@ -321,8 +322,17 @@ async fn a_full_disk_refuses_writes_keeps_serving_and_recovers() -> anyhow::Resu
     cluster
         .apply(&service("before", "a", "http").to_string())
         .await?;
+    let check = Checker::of(&cluster);
+    let (free, reserved) = disk_metrics(&cluster).await?;
+    ensure!(free > reserved && reserved == 48 << 20, "{free} {reserved}");
+    ensure!(check.run().await?.passed);
     let filler = disk.path.join("filler");
     fill(&filler)?;
+    check
+        .fails("disk-space", &["c1 (0 MiB free, 48 MiB needed)"])
+        .await?;
+    let (free, _) = disk_metrics(&cluster).await?;
+    ensure!(free < 1 << 20, "{free}");
     let refusal = wait::until("a write is refused", REFUSAL_LIMIT, async || {
         let written = cluster
             .apply(&service(&format!("w-{:08x}", rand::random::<u32>()), "a", "http").to_string())
@@ -398,6 +408,18 @@ async fn a_follower_with_a_full_disk_goes_on_and_makes_its_snapshot_later() -> a
     })
     .await?;
     cluster.kill(0).await
+}
+
+/// Returns the controller's free and reserved disk space, from its metrics.
+async fn disk_metrics(cluster: &Cluster) -> anyhow::Result<(u64, u64)> {
+    let health = cluster.controllers[0].address("health");
+    let metrics = maille_tests::client::get(health, "/metrics").await?.body;
+    let read = |name: &str| {
+        let prefix = format!("maille_controller_disk_{name}_bytes ");
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&prefix));
+        anyhow::Ok(value.context(prefix)?.parse()?)
+    };
+    Ok((read("free")?, read("reserved")?))
 }
 
 /// Writes until there is no room left.

@@ -1,0 +1,146 @@
+//! Runs `maille check` and waits for the result of a single check.
+//!
+//! `tests/mesh/check/coverage.rs` requires a call of [`Checker::fails`] or [`Checker::warns`], with
+//! a literal name, for every check.
+
+use std::ffi::OsString;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use serde::Deserialize;
+
+use crate::binaries::Binaries;
+use crate::cluster::Cluster;
+use crate::kubernetes::Kubernetes;
+use crate::{process, wait};
+
+/// The slowest faults show when a one-minute certificate expires, or when a pod has started on a
+/// busy machine.
+const RESULT_LIMIT: Duration = Duration::from_secs(240);
+/// One run, in which several calls may time out.
+const RUN_LIMIT: Duration = Duration::from_secs(120);
+
+/// A `maille check` command line.
+#[derive(Debug, Clone)]
+pub struct Checker {
+    arguments: Vec<OsString>,
+}
+
+/// The output of one run.
+#[derive(Debug, Deserialize)]
+pub struct Report {
+    /// Whether no check failed.
+    pub passed: bool,
+    /// One entry for each check.
+    pub checks: Vec<Finding>,
+}
+
+/// The result of one check.
+#[derive(Debug, Deserialize)]
+pub struct Finding {
+    /// The name of the check.
+    pub name: String,
+    /// `ok`, `warning`, `unknown` or `failed`.
+    pub result: String,
+    /// The explanation.
+    pub detail: String,
+}
+
+impl Checker {
+    /// Reaches the mesh by one flag, such as `--socket`.
+    pub fn by(flag: &str, path: &Path) -> Checker {
+        Checker {
+            arguments: vec!["check".into(), "-ojson".into(), flag.into(), path.into()],
+        }
+    }
+
+    /// Checks controllers on this host, as their administrator.
+    pub fn of(cluster: &Cluster) -> Checker {
+        Checker::by("--admin", cluster.credentials.directory())
+    }
+
+    /// Checks a Kubernetes cluster, as its administrator.
+    pub fn on(cluster: &Kubernetes) -> Checker {
+        Checker::by("--kubeconfig", &cluster.kubeconfig())
+    }
+
+    /// Returns the same command line with more arguments.
+    #[must_use]
+    pub fn with(&self, more: &[&str]) -> Checker {
+        let mut arguments = self.arguments.clone();
+        arguments.extend(more.iter().map(OsString::from));
+        Checker { arguments }
+    }
+
+    /// Runs the command once.
+    ///
+    /// # Errors
+    /// It prints no report, or its exit code contradicts the report.
+    pub async fn run(&self) -> anyhow::Result<Report> {
+        let done = process::run(&Binaries::get().cli(), &self.arguments, RUN_LIMIT).await?;
+        let report: Report =
+            serde_json::from_str(&done.out).with_context(|| format!("{done:?}"))?;
+        let failed = report.checks.iter().any(|one| one.result == "failed");
+        let is_consistent = report.passed != failed && done.code == Some(failed.into());
+        ensure!(is_consistent, "{done:?}");
+        Ok(report)
+    }
+
+    /// Waits until a check is ok.
+    ///
+    /// # Errors
+    /// The time limit passes.
+    pub async fn passes(&self, name: &str) -> anyhow::Result<Report> {
+        self.until(name, "ok", &[]).await
+    }
+
+    /// Waits until a check fails with all of `words` in its detail.
+    ///
+    /// # Errors
+    /// The time limit passes.
+    pub async fn fails(&self, name: &str, words: &[&str]) -> anyhow::Result<Report> {
+        self.until(name, "failed", words).await
+    }
+
+    /// Waits until a check warns with all of `words` in its detail.
+    ///
+    /// # Errors
+    /// The time limit passes.
+    pub async fn warns(&self, name: &str, words: &[&str]) -> anyhow::Result<Report> {
+        self.until(name, "warning", words).await
+    }
+
+    async fn until(&self, name: &str, result: &str, words: &[&str]) -> anyhow::Result<Report> {
+        let what = format!("the check {name} reports `{result}`");
+        wait::patiently(&what, RESULT_LIMIT, async || {
+            let report = self.run().await?;
+            report.expect(name, result, words)?;
+            anyhow::Ok(report)
+        })
+        .await
+    }
+}
+
+impl Report {
+    /// Asserts the result of one check, and that its detail has all of `words`.
+    ///
+    /// # Errors
+    /// The check is missing or says something else.
+    pub fn expect(&self, name: &str, result: &str, words: &[&str]) -> anyhow::Result<()> {
+        let found = self.checks.iter().find(|one| one.name == name);
+        let found = found.with_context(|| format!("no check {name} in {self:#?}"))?;
+        let has_words = words.iter().all(|word| found.detail.contains(word));
+        ensure!(
+            found.result == result && has_words,
+            "expected `{result}` with {words:?}, found {found:?}"
+        );
+        Ok(())
+    }
+
+    /// Returns the names of the checks with this result.
+    pub fn names_with(&self, result: &str) -> Vec<&str> {
+        let found = self.checks.iter().filter(|one| one.result == result);
+        found.map(|one| one.name.as_str()).collect()
+    }
+}

@@ -1,0 +1,134 @@
+//! The checks that need a running controller, a kubelet or pods with sidecars.
+
+use anyhow::ensure;
+use maille_tests::check::Checker;
+use maille_tests::kubernetes::Kubernetes;
+use serde_json::{Value, json};
+
+use super::{apply, deny_ingress, kubectl, namespace, pod};
+
+const INJECT: &str = "maille.dev/inject=enabled";
+const POD: (&str, &str) = ("v1", "Pod");
+
+#[test]
+fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
+    Kubernetes::beside(async |cluster| {
+        let check = Checker::on(cluster).with(&["--wait=0"]);
+        let of = |namespace: &str| check.with(&["--proxy", "-n", namespace]);
+        create_while_no_webhook_runs(cluster).await?;
+        cluster.load_product().await?;
+        let values = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1";
+        let manifests = cluster.maille(&["install", values]).await?;
+        cluster.apply(&manifests).await?;
+        check.passes("webhooks-called").await?;
+
+        of("early").fails("pods-injected", &["early/app"]).await?;
+        let words = ["typo (", "proxy-memory-limt"];
+        of("typo").fails("namespaces-understood", &words).await?;
+        check
+            .fails("roots-spread", &["maille-roots in typo"])
+            .await?;
+        kubectl(cluster, "-n typo delete configmap maille-roots").await?;
+        check.passes("roots-spread").await?;
+
+        strict_mtls(cluster, &of("shop")).await?;
+        broken_sidecars(cluster, &of("shop")).await?;
+        rejected_pods(cluster, &of("guarded")).await?;
+
+        let port =
+            json!({"op": "replace", "path": "/webhooks/0/clientConfig/service/port", "value": 1});
+        let validator = "validatingwebhookconfiguration maille-validator";
+        kubectl(
+            cluster,
+            &format!("patch {validator} --type=json -p [{port}]"),
+        )
+        .await?;
+        check.fails("webhooks-called", &["8443"]).await?;
+
+        let pre = Checker::on(cluster).with(&["--pre"]);
+        pre.passes("cluster-domain").await?;
+        cluster
+            .restart_kubelet("clusterDomain", "mesh.test")
+            .await?;
+        let words = ["--set clusterDomain=mesh.test"];
+        pre.warns("cluster-domain", &words).await.map(drop)
+    })
+}
+
+/// Creates objects that the webhooks would reject or change, or the leader would repair.
+async fn create_while_no_webhook_runs(cluster: &Kubernetes) -> anyhow::Result<()> {
+    namespace(cluster, "early", INJECT).await?;
+    apply(cluster, POD, "early/app", pod(json!({}))).await?;
+    namespace(cluster, "typo", INJECT).await?;
+    let typo = "config.maille.dev/proxy-memory-limt=1Gi";
+    kubectl(cluster, &format!("annotate namespace typo {typo}")).await?;
+    let roots = json!({"immutable": true, "data": {"roots.pem": "stale"}});
+    apply(cluster, ("v1", "ConfigMap"), "typo/maille-roots", roots).await
+}
+
+async fn strict_mtls(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<()> {
+    namespace(cluster, "shop", INJECT).await?;
+    let scraped = json!({"prometheus.io/scrape": "true", "prometheus.io/port": "9090"});
+    apply(cluster, POD, "shop/api", pod(scraped)).await?;
+    kubectl(cluster, "-n shop create service nodeport app --tcp=80:9090").await?;
+    kubectl(
+        cluster,
+        "-n shop wait --for=condition=Ready pod/api --timeout=200s",
+    )
+    .await?;
+    check.passes("services-healthy").await?;
+    let healthy = check.passes("proxies-connected").await?;
+    ensure!(healthy.passed, "{healthy:#?}");
+    healthy.expect("scrape-ports-open", "ok", &[])?;
+
+    let set = async |overrides: Value| {
+        let settings = json!({"spec": {"mtls": {"mode": "Strict", "overrides": overrides}}});
+        let kind = ("maille.dev/v1alpha1", "MeshSettings");
+        apply(cluster, kind, "default", settings).await
+    };
+    set(json!([])).await?;
+    let words = ["shop/api (port 9090)", "mode: Permissive"];
+    check.warns("scrape-ports-open", &words).await?;
+    let words = ["shop/app (pod port 9090, called from outside)"];
+    check.warns("plain-text-taken", &words).await?;
+    set(json!([{"namespace": "shop", "ports": [9090], "mode": "Permissive"}])).await?;
+    let report = check.passes("scrape-ports-open").await?;
+    report.expect("plain-text-taken", "ok", &[])
+}
+
+async fn broken_sidecars(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<()> {
+    let image = "config.maille.dev/proxy-image";
+    let broken = pod(json!({image: "localhost/absent:1"}));
+    apply(cluster, POD, "shop/broken", broken).await?;
+    let report = check.fails("sidecars-ready", &["shop/broken: "]).await?;
+    report.expect("sidecars-current", "ok", &[])?;
+    // Without the annotation, the pod has an image that the injector would not choose.
+    kubectl(cluster, &format!("-n shop annotate pod broken {image}-")).await?;
+    check.warns("sidecars-current", &["shop/broken: "]).await?;
+
+    deny_ingress(cluster, "shop").await?;
+    let words = ["shop/api (ingress to 4743, by deny)"];
+    check.fails("mesh-port-open", &words).await.map(drop)
+}
+
+async fn rejected_pods(cluster: &Kubernetes, check: &Checker) -> anyhow::Result<()> {
+    let enforce = "pod-security.kubernetes.io/enforce";
+    namespace(cluster, "guarded", &format!("{INJECT} {enforce}=baseline")).await?;
+    check.passes("pods-admitted").await?;
+    let selector = json!({"matchLabels": {"app": "app"}});
+    let workload = json!({"spec": {"selector": selector, "template": pod(json!({}))}});
+    let deployment = ("apps/v1", "Deployment");
+    apply(cluster, deployment, "guarded/web", workload.clone()).await?;
+    let words = ["replicaset guarded/web-", "violates PodSecurity"];
+    check.fails("pods-admitted", &words).await?;
+    kubectl(cluster, "-n guarded delete deployment web").await?;
+
+    // A StatefulSet has no condition for this, only events.
+    kubectl(cluster, &format!("label namespace guarded {enforce}-")).await?;
+    kubectl(cluster, "-n guarded create quota none --hard=pods=0").await?;
+    apply(cluster, ("apps/v1", "StatefulSet"), "guarded/db", workload).await?;
+    let words = ["statefulset guarded/db", "quota"];
+    check.fails("pods-admitted", &words).await?;
+    kubectl(cluster, "-n guarded scale statefulset db --replicas=0").await?;
+    check.passes("pods-admitted").await.map(drop)
+}

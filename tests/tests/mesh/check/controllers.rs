@@ -1,0 +1,111 @@
+//! Controllers that are dead, lag, or do not belong together.
+
+use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
+use maille_tests::check::Checker;
+use maille_tests::cluster::{self, Cluster};
+use maille_tests::mesh::service;
+use xds_api::maille::v1 as api;
+
+/// The lag, in log entries, above which `members-current` fails.
+const MAX_LAG: u64 = 1_000;
+/// Concurrent writers, which share a disk sync.
+const WRITERS: usize = 20;
+
+fn socket(cluster: &Cluster, index: usize) -> std::path::PathBuf {
+    cluster.controllers[index].data().join("admin.sock")
+}
+
+/// Appends more than `MAX_LAG` entries to the log.
+async fn write_many(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+    let admin = cluster.admin(leader).await?;
+    let last_log = async || {
+        let health = admin.clone().health(api::HealthRequest::default()).await?;
+        anyhow::Ok(health.into_inner().status.context("a status")?.last_log)
+    };
+    let object = service("busy", "busy", "http").to_string();
+    let target = last_log().await? + MAX_LAG;
+    while last_log().await? <= target {
+        let write = async |_| cluster::apply(&mut admin.clone(), &object).await;
+        try_join_all((0..WRITERS).map(write)).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyhow::Result<()> {
+    let mut cluster = Cluster::found(3).await?;
+    let check = Checker::of(&cluster);
+    check.passes("same-mesh").await?;
+    let healthy = check.passes("one-may-fail").await?;
+    ensure!(healthy.passed, "{healthy:#?}");
+
+    let leader = cluster.ready().await?;
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    // A follower cannot tell which members are reachable, and must not claim that none is.
+    let by_follower = Checker::by("--socket", &socket(&cluster, first));
+    let partial = by_follower.passes("one-leader").await?;
+    ensure!(partial.passed, "{partial:#?}");
+    partial.expect("members-reachable", "unknown", &["only the leader"])?;
+    partial.expect("disk-space", "unknown", &["do not include"])?;
+
+    let name = cluster.controllers[first].name.clone();
+    let address = cluster.controllers[first].address("admin").to_string();
+    cluster.kill(first).await?;
+    check.fails("controllers-answer", &[&address]).await?;
+    check.fails("members-reachable", &[&name]).await?;
+    let degraded = check.warns("one-may-fail", &["2 of 3"]).await?;
+    degraded.expect("keys-unsealed", "unknown", &[&name])?;
+    write_many(&cluster, leader).await?;
+    check.fails("members-current", &[&name]).await?;
+
+    // The survivor was the leader, and still says so. The very next run must not believe it.
+    cluster.kill(second).await?;
+    let lost = check.run().await?;
+    lost.expect(
+        "one-leader",
+        "failed",
+        &["cannot reach a leader with a quorum"],
+    )?;
+    lost.expect("one-may-fail", "failed", &["already lost"])?;
+    ensure!(
+        lost.names_with("ok") == ["administrator-valid"],
+        "{lost:#?}"
+    );
+
+    // After a restart it cannot get an issuing certificate. Its key is correct all the same.
+    cluster.kill(leader).await?;
+    cluster.start(leader)?;
+    let restarted = check.fails("one-leader", &["quorum"]).await?;
+    restarted.expect("keys-unsealed", "unknown", &["without a quorum"])?;
+
+    cluster.kill(leader).await?;
+    let none = check.with(&["--timeout=1"]).run().await?;
+    ensure!(none.checks.len() == healthy.checks.len(), "{none:#?}");
+    ensure!(
+        none.names_with("ok") == ["administrator-valid"],
+        "{none:#?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn controllers_with_different_states_are_reported() -> anyhow::Result<()> {
+    let (one, other) = tokio::try_join!(Cluster::found(1), Cluster::found(1))?;
+    let second = socket(&other, 0).display().to_string();
+    let check = Checker::by("--socket", &socket(&one, 0)).with(&["--socket", &second]);
+    check.fails("one-cluster", &["different clusters"]).await?;
+
+    // Writes to whichever is behind, until both have the same mesh index.
+    let mut indices = [0, 1];
+    let mut writes = 0;
+    while indices[0] != indices[1] {
+        writes += 1;
+        ensure!(writes < 100, "the indices never meet: {indices:?}");
+        let behind = usize::from(indices[1] < indices[0]);
+        let object = service(&format!("s{writes}"), "app", "http").to_string();
+        indices[behind] = [&one, &other][behind].apply(&object).await?;
+    }
+    let index = format!("different state at mesh index {}", indices[0]);
+    check.fails("same-mesh", &[&index]).await.map(drop)
+}

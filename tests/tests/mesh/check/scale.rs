@@ -1,0 +1,72 @@
+//! The cost of `status` and `check` does not depend on the size of the mesh.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use maille_tests::cluster::Cluster;
+use maille_tests::mesh::service;
+use maille_tests::process::Process;
+use maille_tests::{account, tier};
+use serde_json::Value;
+
+/// An unoptimised controller needs longer than the default to hash the largest mesh.
+const TIMEOUT: &str = "--timeout=55";
+const SERVICES_PER_WRITE: usize = 500;
+/// The cheapest of these rounds counts, because the controller also works in the background.
+const ROUNDS: usize = 3;
+/// Allocator noise. Translating the mesh takes 15 MiB for each 1,000 Services.
+const MAX_GROWTH_KIB: u64 = 8 << 10;
+/// Scheduler noise, on top of twice the cost in an empty mesh.
+const CPU_SLACK: Duration = Duration::from_millis(50);
+
+/// Returns the controller's CPU time for one round of commands, and its peak growth in KiB.
+async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)> {
+    let process = cluster.controllers[0].process.as_ref();
+    let pid = process.and_then(Process::pid).context("it runs")?;
+    account::forget_peak(pid)?;
+    let resident = account::memory(pid)?;
+    let mut cheapest = Duration::MAX;
+    for round in 0..ROUNDS {
+        // A change defeats any cache of the previous round.
+        let change = service(&format!("{label}-{round}"), "app", "http");
+        cluster.apply(&change.to_string()).await?;
+        let before = account::cpu(pid)?;
+        for command in [&["check"][..], &["status"], &["status", "-ojson"]] {
+            let done = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
+            ensure!(done.code == Some(0), "{done:?}");
+        }
+        cheapest = cheapest.min(account::cpu(pid)?.saturating_sub(before));
+    }
+    Ok((cheapest, account::peak(pid)?.saturating_sub(resident)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_and_check_cost_the_same_in_a_large_mesh() -> anyhow::Result<()> {
+    let cluster = Cluster::found(1).await?;
+    let (small, _) = cost(&cluster, "small").await?;
+    let count = tier::short_or_full(2_000, 20_000);
+    for first in (0..count).step_by(SERVICES_PER_WRITE) {
+        let names = (first..first + SERVICES_PER_WRITE).map(|number| format!("s{number}"));
+        let services = names.map(|name| service(&name, &name, "http").to_string());
+        let services: Vec<String> = services.collect();
+        cluster.apply(&services.join("\n---\n")).await?;
+    }
+    let (large, growth) = cost(&cluster, "large").await?;
+    let measured = format!("empty: {small:?}; {count} Services: {large:?} and {growth} KiB");
+    eprintln!("{measured}");
+    ensure!(large <= small * 2 + CPU_SLACK, "{measured}");
+    ensure!(growth <= MAX_GROWTH_KIB, "{measured}");
+
+    let brief = cluster.cli(&["status", "-ojson"]).await?;
+    ensure!(brief.err.contains("pass --hashes"), "{brief:?}");
+    let full = cluster
+        .cli(&["status", "-ojson", "--hashes", TIMEOUT])
+        .await?;
+    let status: Value = serde_json::from_str(&full.out)?;
+    ensure!(
+        status[0]["meshHash"].as_str().map(str::len) == Some(64),
+        "{full:?}"
+    );
+    ensure!(status[0]["resourceHashes"]["CDS"].is_string(), "{full:?}");
+    Ok(())
+}

@@ -1,0 +1,84 @@
+//! Services and proxies that need attention.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, ensure};
+use maille_tests::check::Checker;
+use maille_tests::fleet::Fleet;
+use maille_tests::mesh::{Mesh, NAMESPACE, object, service};
+use maille_tests::sidecar::Kind;
+use serde_json::{Value, json};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> anyhow::Result<()> {
+    let mut mesh = Mesh::start("http", &["one"]).await?;
+    mesh.service("one", "one").await?;
+    let check = Checker::of(&mesh.cluster);
+    check.passes("services-healthy").await?;
+
+    let typo = service("typo", "oen", "http").to_string();
+    mesh.cluster.apply(&typo).await?;
+    let words = ["shop/typo: a port has no healthy endpoint"];
+    check.warns("services-healthy", &words).await?;
+    check
+        .with(&["-n", "bank"])
+        .passes("services-healthy")
+        .await?;
+
+    let _fleet = Fleet::reading(1, &mesh.cluster, NAMESPACE, [0], "out/one.shop:80", "").await?;
+    let words = ["shop/fleet-0", "at feature level 1"];
+    check.warns("proxies-read", &words).await?;
+
+    // The application exits, and its sidecar's health check fails.
+    let mut server = mesh.servers.remove("one").context("it was started")?;
+    drop(server.application);
+    let words = ["shop/one, shop/typo:"];
+    check.warns("services-healthy", &words).await?;
+
+    let process = server.sidecar.process.take();
+    process.context("it runs")?.kill().await?;
+    let words = ["shop/one", "start it, or check its log"];
+    check.fails("proxies-connected", &words).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_envoy_is_listed_once() -> anyhow::Result<()> {
+    let mut mesh = Mesh::of([Kind::Envoy, Kind::Native], "http", &["one"]).await?;
+    mesh.service("one", "one").await?;
+    let cluster = &mesh.cluster;
+    let json = async |arguments: &[&str]| {
+        let done = cluster.cli(arguments).await?;
+        serde_json::from_str::<Value>(&done.out).with_context(|| format!("{done:?}"))
+    };
+    let kinds = |list: &Value| -> Vec<Value> {
+        let all = list.as_array().into_iter().flatten();
+        let own = all.filter(|one| one["node"] == "shop/caller");
+        own.map(|one| one["kind"].clone()).collect()
+    };
+    let proxies = json(&["proxies", "-ojson"]).await?;
+    ensure!(kinds(&proxies) == ["envoy"], "{proxies:#}");
+
+    // The workload's own listener goes to both the Envoy and its agent.
+    let change = cluster.path().join("change.json");
+    let strict = json!({"mtls": {"mode": "Strict"}});
+    let settings = object("MeshSettings", "default", &strict).replace(NAMESPACE, "maille-system");
+    let added = service("two", "one", "http");
+    std::fs::write(&change, format!("{settings}\n---\n{added}"))?;
+    let change = change.display().to_string();
+    let diff = json(&["diff", "-f", &change, "-ojson"]).await?;
+    ensure!(
+        kinds(&diff["clients"]) == ["envoy"],
+        "{:#}",
+        diff["clients"]
+    );
+    let resources = diff["resources"].as_array().into_iter().flatten();
+    let sent = resources.filter(|one| one["clients"][0] == "shop/caller");
+    let dialects: BTreeSet<_> = sent.filter_map(|one| one["dialect"].as_str()).collect();
+    ensure!(
+        dialects == BTreeSet::from(["envoy", "native"]),
+        "{dialects:?}"
+    );
+    let applied = cluster.cli(&["apply", "-f", &change, "--wait"]).await?;
+    ensure!(applied.err.contains("2 proxies"), "{applied:?}");
+    Ok(())
+}
