@@ -1,6 +1,6 @@
 //! What the planes of Maille say to each other.
 //!
-//! Absent: TLS, the mesh, and IO except for `stderr`. The conversation's two halves are pure state machines; controller and proxy add the rest.
+//! Absent: TLS, the mesh, and IO except for `stderr` and `yaml::read`. The conversation's two halves are pure state machines; controller and proxy add the rest.
 
 pub mod duration;
 pub mod generated;
@@ -14,8 +14,10 @@ mod liveness;
 pub mod mesh_version;
 pub mod no_proxy;
 pub mod pem;
+pub mod pod_templates;
 pub mod spiffe;
 pub mod stderr;
+pub mod yaml;
 
 pub mod node;
 pub mod type_url;

@@ -1,0 +1,157 @@
+#![allow(clippy::unwrap_used)]
+
+use proptest::prelude::*;
+use serde_json::{Value as Json, json};
+
+use super::*;
+
+fn all(bytes: &[u8]) -> Result<Vec<Json>, Error> {
+    let text = decode(bytes)?;
+    parse(&text, &mut Budget::for_input(text.len()))
+        .map(|document| Ok(document?.into_node()?.to_json()))
+        .collect()
+}
+
+#[test]
+fn encodings_byte_order_marks_and_line_ends_make_no_difference() {
+    let expected = vec![json!({"a": "é😀", "b": "x\ny\n"}), json!({"c": 1})];
+    for mark in ["", "\u{feff}"] {
+        for line_end in ["\n", "\r\n", "\r"] {
+            let text = format!("{mark}a: é😀\nb: |\n  x\n  y\n{mark}---\n{mark}c: 1\n\u{1a}");
+            let text = text.replace('\n', line_end);
+            let (short, long) = (|| text.encode_utf16(), || text.chars().map(u32::from));
+            for bytes in [
+                text.clone().into_bytes(),
+                short().flat_map(u16::to_le_bytes).collect(),
+                short().flat_map(u16::to_be_bytes).collect(),
+                long().flat_map(u32::to_le_bytes).collect(),
+                long().flat_map(u32::to_be_bytes).collect(),
+            ] {
+                assert_eq!(all(&bytes).unwrap(), expected, "{bytes:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_legacy_encoding_is_accepted_only_in_comments() {
+    assert_eq!(all(b"# caf\xe9\na: 1").unwrap(), [json!({"a": 1})]);
+    let error = all(b"a: 1\nb: caf\xe9").unwrap_err();
+    assert_eq!((error.position.line, error.kind), (2, ErrorKind::Encoding));
+    assert_eq!(all(b"a\0:").unwrap_err().kind, ErrorKind::Encoding);
+}
+
+#[test]
+fn document_separators_make_no_difference() {
+    for text in [
+        "a: 1\n---\nb: 2",
+        "---\n---\na: 1\n--- # next\n# nothing\n---\nb: 2\n---\n",
+        "%YAML 1.1\n---\na: 1\n...\n--- {b: 2}\n...\n",
+        "{\"a\": 1}\n{\n\t\"b\": 2\n}\n",
+        "{\"a\":1}{\"b\":2}",
+    ] {
+        let expected = [json!({"a": 1}), json!({"b": 2})];
+        assert_eq!(all(text.as_bytes()).unwrap(), expected, "{text}");
+    }
+    let one = parse_one("---\na: 1\n---\n# end\n").unwrap();
+    assert_eq!(one.to_json(), json!({"a": 1}));
+    assert!(parse_one("# nothing\n").unwrap().is_null());
+}
+
+#[test]
+fn values_resolve_as_in_kubectl() {
+    for (text, expected) in [
+        (
+            "[~, null, '', True, yes, 'yes', off]",
+            json!([null, null, "", true, true, "yes", false]),
+        ),
+        (
+            "[0, -7, 0644, 0x1f, 1_000, 1.5, 1e3]",
+            json!([0, -7, 420, 31, 1000, 1.5, 1000.0]),
+        ),
+        (
+            "[1.5s, 10.0.0.1, 80-8080, -inf, 1e999]",
+            json!(["1.5s", "10.0.0.1", "80-8080", "-inf", "1e999"]),
+        ),
+        ("[!!str 1, !!int '2', !!binary aGk=]", json!(["1", 2, "hi"])),
+        (r#"["\ud83d\ude00\/"]"#, json!(["😀/"])),
+        (
+            "{on: 1, 80: 2, true: 3}",
+            json!({"on": 1, "80": 2, "true": 3}),
+        ),
+        (
+            "[&a {p: 1, q: 1}, &b {<<: *a, q: 2, r: 2}, {p: 3, <<: [*b, {r: 4, s: 4}]}, {'<<': 5}]",
+            json!([
+                {"p": 1, "q": 1},
+                {"p": 1, "q": 2, "r": 2},
+                {"p": 3, "q": 2, "r": 2, "s": 4},
+                {"<<": 5},
+            ]),
+        ),
+    ] {
+        assert_eq!(parse_one(text).unwrap().to_json(), expected, "{text}");
+    }
+}
+
+#[test]
+fn errors_give_the_line_and_never_quote_a_value() {
+    for (text, line, expected) in [
+        ("a: 1\nb: SECRET: x", 2, "mapping values are not allowed"),
+        ("a:\u{a0}1\nb: 2", 2, "line 1 has a no-break space"),
+        ("a: 1\nb: !SECRET", 2, "unsupported YAML tag"),
+        ("a: SECRET\na: SECRET", 2, "duplicate key `a`"),
+        ("a: SECRET\n---\nb: 1", 3, "a second document"),
+        ("{\"a\": 1}\n\n{\"b\": \"SECRET\"}", 3, "a second document"),
+        ("a: {{ SECRET }}", 1, "render it first"),
+        ("<<: SECRET", 1, "merge key"),
+        (
+            "a: &a [*a]",
+            1,
+            "an alias refers to a value that contains it",
+        ),
+    ] {
+        let error = parse_one(text).unwrap_err();
+        let message = error.to_string();
+        assert_eq!(error.position.line, line, "{text}");
+        assert!(message.contains(expected), "{text}: {message}");
+        assert!(!message.contains("SECRET"), "{message}");
+    }
+}
+
+#[test]
+fn the_budget_covers_all_documents_together() {
+    let ten = |item: &str| [item; 10].join(",");
+    let (a, b, c) = (ten("x"), ten("*a"), ten("*b"));
+    let document = format!("---\n[&a [{a}], &b [{b}], &c [{c}], {}]\n", ten("*c"));
+    assert_eq!(all(document.as_bytes()).unwrap().len(), 1);
+    let error = all(document.repeat(300).as_bytes()).unwrap_err();
+    assert_eq!(error.kind, ErrorKind::TooLarge);
+    let long = format!("[&a {}, {}]", "x".repeat(100_000), ["*a"; 1000].join(","));
+    assert_eq!(all(long.as_bytes()).unwrap_err().kind, ErrorKind::TooLarge);
+}
+
+#[test]
+fn nesting_is_limited_even_through_aliases() {
+    let nested = |depth: usize, inner: &str| "[".repeat(depth) + inner + &"]".repeat(depth);
+    assert!(parse_one(&nested(MAX_DEPTH, "x")).is_ok());
+    let through_alias = format!("[&a {}, {}]", nested(60, "x"), nested(60, "*a"));
+    for text in [nested(MAX_DEPTH + 1, "x"), through_alias] {
+        assert_eq!(parse_one(&text).unwrap_err().kind, ErrorKind::TooDeep);
+    }
+}
+
+#[test]
+fn an_endless_input_is_rejected() {
+    let error = read(std::io::repeat(b'#')).unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::FileTooLarge);
+}
+
+proptest! {
+    #[test]
+    fn no_input_panics(
+        bytes in any::<Vec<u8>>(),
+        text in "([-:,?#|>'\"!é \n\r\\[\\]{}]|&a |\\*a |<<: |---\n|0x|[a-c01]){0,60}",
+    ) {
+        let _ = (all(&bytes), all(text.as_bytes()));
+    }
+}
