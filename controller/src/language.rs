@@ -6,16 +6,19 @@
 
 pub mod check;
 pub mod definition;
+pub(crate) mod duration;
+mod foreign;
 pub mod format;
+mod input;
 pub mod kind;
+mod list;
 pub mod node;
+mod normalize;
 pub mod problem;
 pub mod reference;
 pub mod shape;
 pub mod tables;
 pub mod value;
-
-use std::collections::BTreeMap;
 
 use crate::model::{
     AnyObject, Kind, Name, ObjectKey,
@@ -23,8 +26,12 @@ use crate::model::{
         http_route::mirror::placed_mut,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
+    limits::OBJECT_BYTES,
 };
-use node::{Node, Position, Value};
+use format::Format;
+pub use input::{read, read_bytes};
+use node::{Node, NodeExt, Value};
+use normalize::Skip;
 use problem::Findings;
 pub use problem::Problem;
 use shape::{Shape, walk};
@@ -38,6 +45,10 @@ pub struct Reading {
     pub problems: Vec<Problem>,
     /// What is legal and probably not meant.
     pub warnings: Vec<Problem>,
+    /// The number of objects that do not concern the mesh. Each has a warning.
+    pub skipped: usize,
+    /// The memory of the parsed documents, in bytes.
+    pub memory: usize,
 }
 
 /// An object and where it was written.
@@ -63,58 +74,6 @@ impl Written {
     }
 }
 
-/// Reads files; each is a name as the user gave it, and a text.
-pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
-    let mut reading = Reading::default();
-    let mut seen: BTreeMap<ObjectKey, (String, Position)> = BTreeMap::new();
-    for (file, text) in files {
-        let (nodes, unreadable) = node::read(file, text);
-        for node in nodes {
-            let mut findings = Findings::default();
-            let object = document(&node, &mut findings);
-            reading.problems.extend(
-                findings
-                    .errors
-                    .into_iter()
-                    .map(|finding| finding.in_file(file)),
-            );
-            reading.warnings.extend(
-                findings
-                    .warnings
-                    .into_iter()
-                    .map(|finding| finding.in_file(file)),
-            );
-            let Some(object) = object else { continue };
-            let written = Written {
-                key: key(&object),
-                object,
-                file: file.to_owned(),
-                node,
-            };
-            match seen.get(&written.key) {
-                Some((file, position)) => {
-                    let message = format!(
-                        "{} is defined twice, first at {file}:{}; remove one",
-                        written.key, position.line
-                    );
-                    reading
-                        .problems
-                        .push(written.problem("metadata.name", message));
-                }
-                None => {
-                    seen.insert(
-                        written.key.clone(),
-                        (file.to_owned(), written.node.position),
-                    );
-                    reading.objects.push(written);
-                }
-            }
-        }
-        reading.problems.extend(unreadable);
-    }
-    reading
-}
-
 fn key(object: &AnyObject) -> ObjectKey {
     let metadata = object.metadata();
     ObjectKey::new(
@@ -123,21 +82,64 @@ fn key(object: &AnyObject) -> ObjectKey {
     )
 }
 
-fn document(node: &Node, findings: &mut Findings) -> Option<AnyObject> {
-    let Value::Map(entries) = &node.value else {
+/// An object with more values than this exceeds `OBJECT_BYTES` as JSON. Counting them first avoids
+/// copies of a huge tree.
+const OBJECT_VALUES: usize = OBJECT_BYTES / 2;
+
+/// Validates one object. Returns `None` if `findings` has errors.
+fn document(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject>, Skip> {
+    if !matches!(node.value, Value::Map(_)) {
         let message = format!(
             "expected an object with apiVersion, kind, metadata and spec, found {}",
             node.describe()
         );
         findings.error(node.position, "", message);
-        return None;
+        return Ok(None);
+    }
+    let Some(kind) = kind::of(node, findings)? else {
+        return Ok(None);
     };
-    let kind = kind::of(node, findings)?;
-    for (key, value) in entries {
+    normalize::object(node, kind, findings)?;
+    let too_large = |findings: &mut Findings| {
+        let message = format!("this {kind} is above the limit of {OBJECT_BYTES} bytes; split it");
+        findings.error(node.nearest("metadata.name"), "", message);
+        Ok(None)
+    };
+    if node.count() > OBJECT_VALUES {
+        return too_large(findings);
+    }
+    check_fields(node, kind, findings);
+    if !findings.errors.is_empty() {
+        return Ok(None);
+    }
+    let Some(object) = typed(node, kind, findings) else {
+        return Ok(None);
+    };
+    if object.to_json().len() > OBJECT_BYTES {
+        return too_large(findings);
+    }
+    check::object(&object, node, findings);
+    Ok(findings.errors.is_empty().then_some(object))
+}
+
+fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
+    let mut seen = std::collections::BTreeSet::new();
+    for (key, value) in node.entries() {
         match key.name.as_str() {
-            // What `maille get` shows can be applied again; status is never input.
-            "apiVersion" | "kind" | "status" => {}
-            "metadata" => metadata(value, kind, findings),
+            name if !seen.insert(name) => {
+                let message = format!("duplicate key `{name}`; separate objects with `---`");
+                findings.error(key.position, name, message);
+            }
+            "apiVersion" | "kind" => {}
+            "metadata" => {
+                walk(
+                    value,
+                    &Shape::Object(tables::METADATA),
+                    "metadata",
+                    findings,
+                );
+                check_name(value, kind, findings);
+            }
             "spec" => walk(value, &Shape::Object(tables::spec(kind)), "spec", findings),
             other => {
                 let message = format!(
@@ -152,71 +154,29 @@ fn document(node: &Node, findings: &mut Findings) -> Option<AnyObject> {
             findings.error(node.position, field, format!("`{field}` is missing"));
         }
     }
-    if !findings.errors.is_empty() {
-        return None;
-    }
-    let object = typed(node, kind, findings)?;
-    check::object(&object, node, findings);
-    findings.errors.is_empty().then_some(object)
 }
 
-/// What Kubernetes writes into metadata by itself, and exports carry.
-const SERVER_FIELDS: [&str; 9] = [
-    "creationTimestamp",
-    "deletionTimestamp",
-    "finalizers",
-    "generateName",
-    "generation",
-    "managedFields",
-    "ownerReferences",
-    "resourceVersion",
-    "uid",
-];
-
-fn metadata(node: &Node, kind: Kind, findings: &mut Findings) {
-    let Value::Map(entries) = &node.value else {
-        walk(node, &Shape::Object(tables::METADATA), "metadata", findings);
+/// Applies the rules that some kinds add to those of every name.
+fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
+    let name = metadata.get("name").and_then(Node::text);
+    let Some(name) = name.filter(|name| Format::Subdomain.check(name).is_ok()) else {
         return;
     };
-    let mut own = Vec::new();
-    for (key, value) in entries {
-        if SERVER_FIELDS.contains(&key.name.as_str()) {
-            let message = format!(
-                "`{}` is set by the Kubernetes API server; remove it",
-                key.name
-            );
-            findings.error(key.position, shape::join("metadata", &key.name), message);
-        } else {
-            own.push((key.clone(), value.clone()));
-        }
-    }
-    let own = Node {
-        value: Value::Map(own),
-        position: node.position,
+    let checked = match kind {
+        Kind::Service => Format::Label.check(name),
+        Kind::MeshSettings if name != SETTINGS_NAME => Err(format!(
+            "a mesh has only one MeshSettings; its name must be `{SETTINGS_NAME}`"
+        )),
+        _ => Ok(()),
     };
-    walk(&own, &Shape::Object(tables::METADATA), "metadata", findings);
-    if kind == Kind::MeshSettings {
-        settings_place(&own, findings);
-    }
-}
-
-fn settings_place(metadata: &Node, findings: &mut Findings) {
-    for (field, only) in [("name", SETTINGS_NAME), ("namespace", SETTINGS_NAMESPACE)] {
-        let Some(node) = metadata.get(field) else {
-            continue;
-        };
-        if node.text().is_some_and(|text| text != only) {
-            let message = format!("a mesh has only one MeshSettings; its {field} must be `{only}`");
-            findings.error(node.position, format!("metadata.{field}"), message);
-        }
+    if let Err(message) = checked {
+        findings.error(metadata.nearest("name"), "metadata.name", message);
     }
 }
 
 fn typed(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> {
-    let mut json = node.to_json();
-    if let Some(object) = json.as_object_mut() {
-        object.remove("status");
-    }
+    let mut json = node.to_strict_json();
+    json["apiVersion"] = kind.api_version().into();
     if kind == Kind::MeshSettings {
         json["metadata"]["namespace"] = SETTINGS_NAMESPACE.into();
     }

@@ -65,14 +65,14 @@ spec:
                 type: object
               connectTimeout:
                 description: "The timeout for the TCP connection and the handshake. Default: 1s."
-                pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
               ejection:
                 description: "Outlier detection: temporarily ejects failing endpoints from load balancing. Default: off."
                 properties:
                   baseTime:
                     description: "The duration of the first ejection. It grows with each further ejection. Default: 30s, or `maxTime` if that is shorter."
-                    pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                   consecutiveErrors:
                     description: >-
@@ -83,7 +83,7 @@ spec:
                     type: integer
                   interval:
                     description: "Each interval without an ejection shortens the endpoint's next ejection by one `baseTime`. Default: 10s."
-                    pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                   maxPercent:
                     description: "The maximum percentage of endpoints that can be ejected at once. Default: 50."
@@ -92,7 +92,7 @@ spec:
                     type: integer
                   maxTime:
                     description: "The maximum duration of an ejection. Default: 5m, or `baseTime` if that is longer."
-                    pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                 required:
                 - consecutiveErrors
@@ -129,11 +129,11 @@ spec:
                     properties:
                       base:
                         description: The delay before the first retry.
-                        pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                         type: string
                       max:
                         description: "The maximum delay. Default: ten times `base`."
-                        pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                        pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                         type: string
                     required:
                     - base
@@ -163,7 +163,7 @@ spec:
                     type: array
                   perTryTimeout:
                     description: "The timeout for one attempt. Default: none."
-                    pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                    pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                   "true":
                     description: Alias of `on`, which YAML 1.1 parsers read as `true` when it is not quoted.
@@ -201,7 +201,7 @@ spec:
                 type: object
               timeout:
                 description: "The timeout for the whole request, including retries. A route's timeout takes precedence. `0s` disables the timeout. Default: none."
-                pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
+                pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
             required:
             - targetRef

@@ -8,7 +8,10 @@ mod others;
 mod parents;
 mod traffic;
 
-use super::{node::Node, problem::Findings};
+use super::{
+    node::{Node, NodeExt},
+    problem::Findings,
+};
 use crate::model::AnyObject;
 
 /// One object, as it is being looked at.

@@ -215,7 +215,7 @@ fn shape(shape: &Shape) -> Value {
         }
         Shape::Choice(words) => json!({"type": "string", "enum": words}),
         Shape::Duration => {
-            json!({"type": "string", "pattern": "^([0-9]{1,5}(h|m|s|ms)){1,4}$"})
+            json!({"type": "string", "pattern": super::duration::PATTERN})
         }
         Shape::PortRef | Shape::RetryOn(_) => json!({"x-kubernetes-int-or-string": true}),
     }

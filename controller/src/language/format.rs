@@ -15,6 +15,8 @@ pub enum Format {
     Subdomain,
     /// A label's key: an optional DNS prefix with `/`, and a name up to 63.
     LabelKey,
+    /// An annotation's key: like a label's, but the prefix may have upper-case letters.
+    AnnotationKey,
     /// A label's value: up to 63, may be empty.
     LabelValue,
     /// A port's name: an RFC 1123 label with at least one letter, up to 15.
@@ -63,6 +65,7 @@ impl Format {
             Self::Label => "RFC 1123 label",
             Self::Subdomain => "RFC 1123 subdomain",
             Self::LabelKey => "label key",
+            Self::AnnotationKey => "annotation key",
             Self::LabelValue => "label value",
             Self::PortName => "port name",
             Self::Path => "path",
@@ -94,7 +97,7 @@ impl Format {
                 )
             }),
             Self::Subdomain => expect(
-                text.len() <= 253 && text.split('.').all(|label| is_label(label, 63)),
+                text.len() <= 253 && text.split('.').all(|label| is_label(label, 253)),
                 || {
                     format!(
                         "`{text}` is not a valid name; use up to 253 lower-case letters, digits, `-` and `.`"
@@ -106,6 +109,7 @@ impl Format {
                     "`{text}` is not a valid label key; use up to 63 letters, digits, `-`, `_` and `.`, optionally after a DNS prefix and `/`"
                 )
             }),
+            Self::AnnotationKey => Self::LabelKey.check(&text.to_ascii_lowercase()),
             Self::LabelValue => expect(text.is_empty() || is_label_part(text), || {
                 format!(
                     "`{text}` is not a valid label value; use up to 63 letters, digits, `-`, `_` and `.`, starting and ending with a letter or digit"

@@ -1,10 +1,19 @@
 //! Which kind a document is of, and the names by which people call kinds.
 
-use super::{node::Node, problem::Findings, shape::nearest};
+use super::{
+    foreign,
+    node::{Node, NodeExt},
+    normalize::Skip,
+    problem::Findings,
+    shape::nearest,
+};
 use crate::model::Kind;
 
-/// The kind by `apiVersion` and `kind`: the first look at a document.
-pub(super) fn of(node: &Node, findings: &mut Findings) -> Option<Kind> {
+/// The versions of Gateway API whose routes have the fields of `v1`.
+const OLDER_ROUTE_VERSIONS: [&str; 3] = ["v1beta1", "v1alpha3", "v1alpha2"];
+
+/// Determines an object's kind from `apiVersion` and `kind`. Returns `None` after an error.
+pub(super) fn of(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, Skip> {
     let mut text = |field: &'static str| match node.get(field) {
         None => {
             findings.error(node.position, field, format!("`{field}` is missing"));
@@ -20,28 +29,41 @@ pub(super) fn of(node: &Node, findings: &mut Findings) -> Option<Kind> {
         }
         Some(value) => value.text(),
     };
-    let (version, name) = (text("apiVersion"), text("kind"));
-    let (version, name) = (version?, name?);
-    let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == name) else {
-        findings.error(node.nearest("kind"), "kind", unknown(name));
-        return None;
+    let (Some(version), Some(name)) = (text("apiVersion"), text("kind")) else {
+        return Ok(None);
     };
-    if kind.api_version() != version {
+    if foreign::is_foreign(version, name) {
+        return Err(Skip("not a mesh resource"));
+    }
+    let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == name) else {
+        findings.error(node.nearest("kind"), "kind", unknown(version, name));
+        return Ok(None);
+    };
+    if !has_version(kind, version) {
         let message = format!(
             "{kind} requires apiVersion `{}`, not `{version}`",
             kind.api_version()
         );
         findings.error(node.nearest("apiVersion"), "apiVersion", message);
-        return None;
+        return Ok(None);
     }
-    Some(kind)
+    Ok(Some(kind))
 }
 
-fn unknown(name: &str) -> String {
+fn has_version(kind: Kind, api_version: &str) -> bool {
+    let is_older = api_version.split_once('/').is_some_and(|(group, version)| {
+        group == foreign::group(kind.api_version()) && OLDER_ROUTE_VERSIONS.contains(&version)
+    });
+    api_version == kind.api_version() || (kind.is_route() && is_older)
+}
+
+fn unknown(api_version: &str, name: &str) -> String {
     let known = Kind::ALL.map(Kind::name);
+    let others: Vec<&str> = foreign::kinds(api_version).collect();
     match by_alias(name)
         .map(Kind::name)
         .or_else(|| nearest(name, &known))
+        .or_else(|| nearest(name, &others))
     {
         Some(near) => format!(
             "unknown kind `{name}`; did you mean `{near}`? Supported kinds: {}",

@@ -4,6 +4,21 @@ use std::fmt;
 
 use super::node::Position;
 
+/// The errors, or the warnings, of one input. Nobody reads more, and each one takes memory.
+pub(super) const MAX_PROBLEMS: usize = 1_000;
+/// The length of a message, a path or a file name. All three can repeat input of any length.
+const MAX_TEXT_BYTES: usize = 1_024;
+
+/// Cuts the middle out of an overlong text, which keeps the advice at the end of a message.
+pub(super) fn clip(text: String) -> String {
+    if text.len() <= MAX_TEXT_BYTES {
+        return text;
+    }
+    let head = text.floor_char_boundary(MAX_TEXT_BYTES / 2);
+    let tail = text.ceil_char_boundary(text.len() - MAX_TEXT_BYTES / 2);
+    format!("{}…{}", &text[..head], &text[tail..])
+}
+
 /// Something that is wrong, or (as a warning) probably not meant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
@@ -36,6 +51,8 @@ impl fmt::Display for Problem {
 pub(super) struct Findings {
     pub(super) errors: Vec<Finding>,
     pub(super) warnings: Vec<Finding>,
+    /// Whether the number and the length of the findings are limited.
+    is_bounded: bool,
 }
 
 /// A problem in one document.
@@ -58,17 +75,27 @@ impl Finding {
 }
 
 impl Findings {
+    /// Returns a collector for the text of a request. Objects from Kubernetes need no bounds,
+    /// because the API server limits their size.
+    pub(super) fn bounded() -> Self {
+        Self {
+            is_bounded: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn error(
         &mut self,
         position: Position,
         path: impl Into<String>,
         message: impl Into<String>,
     ) {
-        self.errors.push(Finding {
+        let finding = Finding {
             position,
             path: path.into(),
             message: message.into(),
-        });
+        };
+        record(&mut self.errors, finding, self.is_bounded);
     }
 
     pub(super) fn warning(
@@ -77,10 +104,23 @@ impl Findings {
         path: impl Into<String>,
         message: impl Into<String>,
     ) {
-        self.warnings.push(Finding {
+        let finding = Finding {
             position,
             path: path.into(),
             message: message.into(),
+        };
+        record(&mut self.warnings, finding, self.is_bounded);
+    }
+}
+
+fn record(findings: &mut Vec<Finding>, finding: Finding, is_bounded: bool) {
+    if !is_bounded {
+        findings.push(finding);
+    } else if findings.len() < MAX_PROBLEMS {
+        findings.push(Finding {
+            position: finding.position,
+            path: clip(finding.path),
+            message: clip(finding.message),
         });
     }
 }

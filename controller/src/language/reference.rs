@@ -42,9 +42,8 @@ This page lists every kind of resource that `maille apply -f` accepts, with all 
 [Routing](routing.md) for how routes attach, match and merge, and
 [Client support](client-support.md) for the differences in Envoy and proxyless gRPC.
 
-Manifests are YAML or JSON. Separate several documents in one file with `---`. Unknown fields are
-rejected. A top-level `status` field is ignored, so the output of `maille get -o yaml` can be
-applied again. Durations have the form `250ms`, `10s`, `5m` or `1h30m`.
+[Input files](input-files.md) describes the accepted formats, the syntax of durations, and how
+manifests written for Kubernetes are read.
 
 ";
 

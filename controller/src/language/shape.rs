@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 
 use super::{
+    duration,
     format::Format,
-    node::{Node, Value},
+    node::{Node, NodeExt, Value},
     problem::Findings,
 };
-use crate::model::{kinds::Duration, relations::edit_distance};
+use crate::model::relations::edit_distance;
 
 /// What may stand in a place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ pub enum Absent {
 }
 
 /// What is longer is no misspelt name of ours. Each letter is compared with each of theirs.
-const LONGEST_WORD: usize = 64;
+pub(super) const LONGEST_WORD: usize = 64;
 
 /// A port's number.
 pub const PORT: Shape = Shape::Integer(1, 65_535);
@@ -100,8 +101,8 @@ pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findin
         Shape::Integer(least, most) => walk_integer(node, *least, *most, path, findings),
         Shape::Choice(words) => walk_choice(node, words, path, findings),
         Shape::Duration => walk_duration(node, path, findings),
-        Shape::PortRef if node.text().is_some() => {
-            walk_text(node, Format::PortName, path, findings)
+        Shape::PortRef if node.text().is_some_and(|text| text.parse::<u64>().is_err()) => {
+            walk_text(node, Format::Label, path, findings)
         }
         Shape::PortRef => walk_integer(node, 1, 65_535, path, findings),
         Shape::RetryOn(words) if node.text().is_some() => walk_choice(node, words, path, findings),
@@ -251,7 +252,7 @@ fn walk_text(node: &Node, format: Format, path: &str, findings: &mut Findings) {
 
 fn walk_integer(node: &Node, least: i128, most: i128, path: &str, findings: &mut Findings) {
     match node.value {
-        Value::Integer(number) if (least..=most).contains(&number) => {}
+        Value::Integer(number) if (least..=most).contains(&i128::from(number)) => {}
         Value::Integer(number) => {
             findings.error(
                 node.position,
@@ -300,8 +301,8 @@ fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings)
 fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
     match (&node.value, node.text()) {
         (_, Some(text)) => {
-            if let Err(error) = text.parse::<Duration>() {
-                findings.error(node.position, path, error.to_string());
+            if let Err(error) = duration::of_resource(text) {
+                findings.error(node.position, path, error);
             }
         }
         (Value::Integer(number), None) => {

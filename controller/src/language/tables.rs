@@ -15,6 +15,7 @@ use super::{
     shape::{Absent, Field, Shape},
 };
 use crate::model::Kind;
+pub(super) use service::SERVICE_PORT;
 
 /// What a kind's `spec` looks like.
 pub const fn spec(kind: Kind) -> &'static [Field] {
@@ -89,8 +90,8 @@ pub(super) const SHARED: &[(&str, Shape)] = &[
 pub const METADATA: &[Field] = &[
     required(
         "name",
-        Shape::Text(Format::Label),
-        "The name, unique within the kind and namespace.",
+        Shape::Text(Format::Subdomain),
+        "The name, unique within the kind and namespace. A Service's name must be an RFC 1123 label.",
     ),
     optional(
         "namespace",
@@ -106,7 +107,7 @@ pub const METADATA: &[Field] = &[
     ),
     optional(
         "annotations",
-        Shape::Map(Format::LabelKey, Format::Any),
+        Shape::Map(Format::AnnotationKey, Format::Any),
         "none",
         "Stored and displayed, but never interpreted.",
     ),

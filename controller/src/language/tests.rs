@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agreement;
+mod kubernetes;
 
 use serde_json::json;
 
@@ -88,7 +89,7 @@ fn services_are_checked() {
             "{ports: [{port: 80}]}",
             "{selector: {app: a}, ports: [{port: 80, name: a}, {port: 80, name: b}]}",
             "{selector: {app: a}, ports: [{port: 80, name: a}, {port: 81, name: a}, {port: 82}]}",
-            "{selector: {app: a}, ports: [{port: 80, protocol: UDP, appProtocol: htpp, targetPort: 0}]}",
+            "{selector: {app: a}, ports: [{port: 80, protocol: tcp, appProtocol: htpp, targetPort: -1}]}",
             "{selector: {app: a}, ports: [{port: '80', targetPort: Http_Port}]}",
             "{selector: {app: a}, ports: {port: 80}, type: LoadBalancer, clusterIP: None}",
             "{selector: [app], ports: }",
@@ -104,7 +105,7 @@ fn routes_are_checked() {
     let told = [
             "  - backendRefs: [{name: a, port: 80, weight: 0}, {name: b, port: 80, weight: 0}]\n",
             "  - backendRefs: [{name: a, port: 80}, {name: a, port: 80}]\n    timeouts: {request: 1s, backendRequest: 2s}\n",
-            "  - backendRefs: [{name: a}]\n    timeouts: {request: 10, backendRequest: 1.5s}\n",
+            "  - backendRefs: [{name: a}]\n    timeouts: {request: 10, backendRequest: 1.5sec}\n",
             "  - matches:\n    - path: {type: RegularExpression, value: '/a(b'}\n      headers: [{name: 'x y', value: z}, {name: A, value: b}, {name: a, value: b}]\n      method: get\n    backendRefs: [{name: a, port: 80}]\n",
             "  - matches: [{path: {type: Prefix, value: /a}}, {path: {value: a}}, {path: {type: Exact, value: '/a/../b'}}, {queryParams: [{name: q, type: RegularExpression, value: '*'}]}]\n    backendRefs: [{name: a, port: 80}]\n",
             "  - filters: [{type: RequestRedirect, requestRedirect: {statusCode: 304}}]\n    backendRefs: [{name: a, port: 80}]\n",

@@ -14,16 +14,17 @@ pub(super) fn check(parents: &[ParentRef], namespace: &str, subject: &mut Subjec
     let numbered = || parents.iter().enumerate();
     subject.no_twice(
         numbered().map(|(index, parent)| {
-            let named = (service(parent), parent.port);
+            let named = (service(parent), parent.port, parent.section_name.clone());
             (format!("spec.parentRefs[{index}]"), named)
         }),
         "parent",
     );
+    let is_whole = |parent: &ParentRef| parent.port.is_none() && parent.section_name.is_none();
     let whole: BTreeMap<_, usize> = numbered()
-        .filter(|(_, parent)| parent.port.is_none())
+        .filter(|(_, parent)| is_whole(parent))
         .map(|(index, parent)| (service(parent), index))
         .collect();
-    for (index, parent) in numbered().filter(|(_, parent)| parent.port.is_some()) {
+    for (index, parent) in numbered().filter(|(_, parent)| !is_whole(parent)) {
         if let Some(other) = whole.get(&service(parent)) {
             let message = format!(
                 "spec.parentRefs[{other}] already covers all ports of Service {}; remove one of the two",

@@ -48,6 +48,12 @@ pub(super) const PARENT_REF: &[Field] = &[
         "all ports",
         "Restricts the route to one port of the Service.",
     ),
+    optional(
+        "sectionName",
+        Shape::Text(Format::Subdomain),
+        "all ports",
+        "Restricts the route to the port with this name. If `port` is also set, both must match.",
+    ),
 ];
 
 const RULE: &[Field] = &[

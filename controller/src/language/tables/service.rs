@@ -14,7 +14,7 @@ pub(super) const SPEC: &[Field] = &[
         "type",
         Shape::Choice(&["ClusterIP"]),
         "`ClusterIP`",
-        "The Service type. Only `ClusterIP`, a virtual IP inside the mesh, is supported.",
+        "The Service type. `ClusterIP` is a virtual IP inside the mesh. `NodePort` and `LoadBalancer` are treated the same, with a warning.",
     ),
     optional(
         "selector",
@@ -26,6 +26,12 @@ pub(super) const SPEC: &[Field] = &[
         "ports",
         Shape::List(&Shape::Object(SERVICE_PORT), 1),
         "The ports of the Service. At least one is required.",
+    ),
+    optional(
+        "publishNotReadyAddresses",
+        Shape::Flag,
+        "`false`",
+        "Whether unhealthy endpoints receive traffic too.",
     ),
     optional(
         "sessionAffinity",
@@ -41,10 +47,10 @@ pub(super) const SPEC: &[Field] = &[
     ),
 ];
 
-const SERVICE_PORT: &[Field] = &[
+pub(in crate::language) const SERVICE_PORT: &[Field] = &[
     optional(
         "name",
-        Shape::Text(Format::PortName),
+        Shape::Text(Format::Label),
         "none",
         "The port name. Required if the Service has several ports.",
     ),
@@ -59,12 +65,12 @@ const SERVICE_PORT: &[Field] = &[
         "appProtocol",
         Shape::Choice(&AppProtocol::NAMES),
         "detected automatically",
-        "The application protocol. Set `tcp` for protocols in which the server speaks first.",
+        "The application protocol. Set `tcp` for protocols in which the server speaks first. Any other value is ignored with a warning.",
     ),
     optional(
         "protocol",
         Shape::Choice(&["TCP"]),
         "`TCP`",
-        "The transport protocol.",
+        "The transport protocol. `UDP` and `SCTP` ports are ignored with a warning.",
     ),
 ];

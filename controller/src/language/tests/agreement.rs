@@ -79,6 +79,7 @@ const fn sample(format: Format) -> &'static str {
             "some"
         }
         Format::LabelValue
+        | Format::AnnotationKey
         | Format::PortName
         | Format::HeaderName
         | Format::HeaderValue
@@ -123,13 +124,7 @@ fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
 }
 
 /// Fields that only what was observed in Kubernetes has: people do not write them.
-const OBSERVED: [&str; 5] = [
-    "clusterIPs",
-    "internalTrafficPolicy",
-    "publishNotReadyAddresses",
-    "refused",
-    "sectionName",
-];
+const OBSERVED: [&str; 3] = ["clusterIPs", "internalTrafficPolicy", "refused"];
 
 /// serde names the fields that it knows when it meets another.
 #[test]

@@ -44,7 +44,7 @@ pub struct ParentRef {
     /// One port of it; all where it is absent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
-    /// The same by the port's name; of Kubernetes' routes only.
+    /// One port of it, by name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub section_name: Option<String>,
 }

@@ -10,7 +10,7 @@ use super::is_default;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Metadata {
-    /// An RFC 1123 label, unique within kind and namespace.
+    /// An RFC 1123 subdomain, unique within kind and namespace.
     pub name: String,
     /// Always written; input without one goes to `default`.
     #[serde(default = "default_namespace")]

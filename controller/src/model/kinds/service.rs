@@ -24,7 +24,7 @@ pub struct ServiceSpec {
     /// Addresses that Kubernetes gave it, beside those of the mesh. People do not write them.
     #[serde(rename = "clusterIPs", default, skip_serializing_if = "is_default")]
     pub cluster_ips: Vec<IpAddr>,
-    /// Whether endpoints get traffic that are not ready; of Kubernetes' services only, too.
+    /// Whether endpoints that are not ready receive traffic.
     #[serde(default, skip_serializing_if = "is_default")]
     pub publish_not_ready_addresses: bool,
     /// Whether a client stays with an endpoint, where no `TrafficPolicy` says how it is balanced.

@@ -1,0 +1,142 @@
+//! Reads all files of one request within one budget, and collects their objects and problems.
+
+use std::collections::BTreeMap;
+
+use xds_api::yaml::{self, Budget, ErrorKind};
+
+use super::{
+    Problem, Reading, Written, document, key, list,
+    node::Node,
+    normalize::Skip,
+    problem::{Findings, MAX_PROBLEMS, clip},
+};
+use crate::model::{ObjectKey, limits::OBJECTS_PER_WRITE};
+
+/// Reads files, each given as its name and its text.
+pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
+    let files: Vec<_> = files.into_iter().collect();
+    let mut budget = Budget::for_input(files.iter().map(|(_, text)| text.len()).sum());
+    let mut collector = Collector::default();
+    'files: for (file, text) in files {
+        let file = clip(file.to_owned());
+        for document in yaml::parse(text, &mut budget) {
+            match document.and_then(yaml::Document::into_node) {
+                Ok(node) => list::for_each_object(node, &mut |node| collector.add(&file, node)),
+                Err(error) => collector.unreadable(&file, &error),
+            }
+            if collector.has_stopped {
+                break 'files;
+            }
+        }
+    }
+    Reading {
+        memory: budget.used(),
+        ..collector.reading
+    }
+}
+
+/// Reads one file in any supported encoding.
+pub fn read_bytes(bytes: &[u8]) -> Reading {
+    const FILE: &str = "-";
+    match yaml::decode(bytes) {
+        Ok(text) => read([(FILE, text.as_str())]),
+        Err(error) => {
+            let mut collector = Collector::default();
+            collector.unreadable(FILE, &error);
+            collector.reading
+        }
+    }
+}
+
+#[derive(Default)]
+struct Collector {
+    reading: Reading,
+    /// The index of each object in `reading.objects`.
+    indices: BTreeMap<ObjectKey, usize>,
+    /// Whether a limit was reached. The input is then rejected, and the rest is not read.
+    has_stopped: bool,
+}
+
+impl Collector {
+    fn add(&mut self, file: &str, mut node: Node) {
+        if self.has_stopped {
+            return;
+        }
+        let mut findings = Findings::bounded();
+        match document(&mut node, &mut findings) {
+            Ok(Some(object)) => self.add_object(Written {
+                key: key(&object),
+                object,
+                file: file.to_owned(),
+                node,
+            }),
+            Ok(None) => {}
+            Err(Skip(reason)) => {
+                let message = format!("skipped {}: {reason}", title(&node));
+                findings.warnings.clear();
+                findings.warning(node.position, "", message);
+                self.reading.skipped += 1;
+            }
+        }
+        for error in findings.errors {
+            self.add_problem(error.in_file(file));
+        }
+        for warning in findings.warnings {
+            self.add_warning(warning.in_file(file));
+        }
+    }
+
+    fn add_object(&mut self, written: Written) {
+        let objects = &mut self.reading.objects;
+        let message = if let Some(first) = self.indices.get(&written.key).map(|at| &objects[*at]) {
+            let (key, file, line) = (&first.key, &first.file, first.node.position.line);
+            format!("{key} is defined twice, first at {file}:{line}; remove one")
+        } else if objects.len() == OBJECTS_PER_WRITE {
+            self.has_stopped = true;
+            format!(
+                "one write can change at most {OBJECTS_PER_WRITE} objects; apply them in batches"
+            )
+        } else {
+            self.indices.insert(written.key.clone(), objects.len());
+            return objects.push(written);
+        };
+        self.add_problem(written.problem("metadata.name", message));
+    }
+
+    fn unreadable(&mut self, file: &str, error: &yaml::Error) {
+        self.has_stopped |= error.kind == ErrorKind::TooLarge;
+        self.add_problem(Problem {
+            file: file.to_owned(),
+            position: error.position,
+            path: String::new(),
+            message: format!("invalid YAML or JSON: {}", error.kind),
+        });
+    }
+
+    fn add_problem(&mut self, problem: Problem) {
+        self.reading.problems.push(problem);
+        self.has_stopped |= self.reading.problems.len() >= MAX_PROBLEMS;
+    }
+
+    fn add_warning(&mut self, mut warning: Problem) {
+        let warnings = &mut self.reading.warnings;
+        if warnings.len() == MAX_PROBLEMS {
+            warning.path.clear();
+            warning.message = "further warnings are not shown".to_owned();
+        }
+        if warnings.len() <= MAX_PROBLEMS {
+            warnings.push(warning);
+        }
+    }
+}
+
+/// Names an object that was not validated, such as `Deployment shop/web`.
+fn title(object: &Node) -> String {
+    let kind = object.get("kind").and_then(Node::text).unwrap_or_default();
+    let field = |name| object.get("metadata")?.get(name)?.text();
+    match (field("namespace"), field("name")) {
+        (Some(namespace), Some(name)) => format!("{kind} {namespace}/{name}"),
+        (None, Some(name)) => format!("{kind} {name}"),
+        (_, None) => kind.to_owned(),
+    }
+}
