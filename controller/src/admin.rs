@@ -4,6 +4,7 @@
 
 mod author;
 mod authority;
+mod budget;
 mod client_status;
 mod cluster;
 mod documents;

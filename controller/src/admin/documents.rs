@@ -4,17 +4,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::{Message, Name as _};
+use tokio::sync::SemaphorePermit;
 use tonic::{Code, Status};
 use xds_api::generated::{
     google::{protobuf::Any, rpc},
     maille::v1 as api,
 };
+use xds_api::yaml::MAX_INPUT_BYTES;
 
 use super::{Author, rights};
 use crate::{
     agreement::refusal_status,
     capabilities,
-    language::{self, Problem, Written, kind},
+    language::{self, Problem, Reading, Written, kind},
     model::{
         Applied, Command, Kind, Mesh, Name, ObjectKey, Refusal, RefusalCode, State,
         command::{DeleteObject, PutObject, WriteObjects},
@@ -27,8 +29,6 @@ use crate::{
     },
 };
 
-/// Text of one request: what a person writes is far below it, and reading is linear in it.
-const TEXT_BYTES: usize = 16 * 1024 * 1024;
 /// Problems in one answer: more are not read, and an answer has to fit into a header block.
 const PROBLEMS: usize = 100;
 
@@ -38,18 +38,22 @@ pub(super) struct Plan {
     pub(super) write: WriteObjects,
     pub(super) warnings: Vec<String>,
     written: Vec<Written>,
+    /// The memory of the parsed documents, in bytes.
+    pub(super) memory: usize,
+    /// That memory's share of the budget of all requests.
+    pub(super) permit: Option<SemaphorePermit<'static>>,
 }
 
 /// Documents to put.
 pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
-    let (written, warnings) = read(documents)?;
+    let reading = read(documents)?;
     let put = |written: &Written| PutObject {
         key: written.key.clone(),
         json: written.object.to_json(),
         expected: None,
     };
     let write = WriteObjects {
-        puts: written.iter().map(put).collect(),
+        puts: reading.objects.iter().map(put).collect(),
         deletes: Vec::new(),
     };
     let bytes = write.encoded_len();
@@ -62,8 +66,10 @@ pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
     }
     Ok(Plan {
         write,
-        warnings,
-        written,
+        warnings: reading.warnings.iter().map(ToString::to_string).collect(),
+        written: reading.objects,
+        memory: reading.memory,
+        permit: None,
     })
 }
 
@@ -80,9 +86,12 @@ pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
         return Ok(deletion([key].into(), Vec::new()));
     }
     // What a document says is of no matter here, but one that is wrong may name something else than is meant.
-    let (written, _) = read(&request.documents)?;
-    let keys = written.iter().map(|written| written.key.clone()).collect();
-    Ok(deletion(keys, written))
+    let reading = read(&request.documents)?;
+    let keys = reading.objects.iter().map(|written| written.key.clone());
+    Ok(Plan {
+        memory: reading.memory,
+        ..deletion(keys.collect(), reading.objects)
+    })
 }
 
 fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
@@ -101,14 +110,16 @@ fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
         write,
         warnings: Vec::new(),
         written,
+        memory: 0,
+        permit: None,
     }
 }
 
-fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Status> {
+fn read(documents: &[api::Document]) -> Result<Reading, Status> {
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
-    if bytes > TEXT_BYTES {
+    if bytes > MAX_INPUT_BYTES {
         let message = format!(
-            "the documents total {bytes} bytes; apply them in parts of at most {TEXT_BYTES} bytes"
+            "the documents total {bytes} bytes; apply them in parts of at most {MAX_INPUT_BYTES} bytes"
         );
         return Err(Status::invalid_argument(message));
     }
@@ -120,15 +131,12 @@ fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Stat
     if !reading.problems.is_empty() {
         return Err(refused(reading.problems));
     }
-    if reading.objects.is_empty() {
+    if reading.objects.is_empty() && reading.skipped == 0 {
         return Err(Status::invalid_argument(
             "the input contains no objects; check the file",
         ));
     }
-    Ok((
-        reading.objects,
-        reading.warnings.iter().map(ToString::to_string).collect(),
-    ))
+    Ok(reading)
 }
 
 impl Plan {

@@ -7,7 +7,7 @@ use tonic::{Status, async_trait};
 use xds_api::generated::maille::v1 as api;
 
 use super::{
-    Author, Objects,
+    Author, Objects, budget,
     documents::{self, Plan},
     view,
 };
@@ -92,7 +92,10 @@ impl Objects for MeshObjects {
         author: &Author,
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
-        let plan = documents::puts(&request.documents)?;
+        let memory = budget::reserve(&request.documents).await?;
+        let plan = memory
+            .plan(move || documents::puts(&request.documents))
+            .await?;
         let (client, sequence, dry_run) =
             (request.client.as_str(), request.sequence, request.dry_run);
         let applied = self
@@ -141,14 +144,15 @@ impl Objects for MeshObjects {
         author: &Author,
         request: api::DeleteRequest,
     ) -> Result<api::DeleteResponse, Status> {
-        let plan = documents::deletes(&request)?;
-        let (client, sequence) = (request.client.as_str(), request.sequence);
+        let (client, sequence) = (request.client.clone(), request.sequence);
+        let memory = budget::reserve(&request.documents).await?;
+        let plan = memory.plan(move || documents::deletes(&request)).await?;
         let applied = self
             .write(
                 &plan,
                 Write {
                     author,
-                    client,
+                    client: &client,
                     sequence,
                     dry_run: false,
                 },

@@ -67,7 +67,11 @@ impl Rollouts {
         author: &Author,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
-        let plan = documents::puts(&request.documents)?;
+        let memory = super::budget::reserve(&request.documents).await?;
+        let request = request.clone();
+        let plan = memory
+            .plan(move || documents::puts(&request.documents))
+            .await?;
         plan.check(author).await?;
         let viewer = author.seeing(rights::SEE_PROXIES).await?;
         let state = self.agreement.read().await?;
@@ -94,7 +98,10 @@ impl Rollouts {
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let plan = documents::puts(&request.documents)?;
+        let memory = super::budget::reserve(&request.documents).await?;
+        let plan = memory
+            .plan(move || documents::puts(&request.documents))
+            .await?;
         plan.check(author).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
