@@ -209,7 +209,7 @@ fn lines(mistakes: &[Mistake]) -> String {
 impl Config {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;

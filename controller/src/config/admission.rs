@@ -98,7 +98,7 @@ impl Injection {
     /// # Errors
     /// The file cannot be read, or one of the two is missing or wrong.
     pub fn load(path: &Path) -> Result<(String, Self), ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;

@@ -2,27 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_saphyr::Spanned;
+use serde_json::Value;
+use xds_api::yaml::{self, Node};
 
 use super::Mistake;
-
-/// Any YAML node.
-#[derive(Debug, Deserialize)]
-#[serde(untagged)]
-pub(super) enum Node {
-    Null(()),
-    Truth(bool),
-    Number(u64),
-    Text(String),
-    List(Vec<Node>),
-    Map(BTreeMap<String, Node>),
-    /// What no field wants: fractions, negative numbers.
-    Other(serde::de::IgnoredAny),
-}
-
-/// The file's top level. Only its fields carry positions: below them serde buffers values and loses where they stood.
-pub(super) type Top = BTreeMap<String, Spanned<Node>>;
 
 /// One mapping being read. Fields are taken out of it; what is left at the end is unknown.
 pub(super) struct Fields {
@@ -53,15 +36,19 @@ pub(super) struct At<T> {
 }
 
 impl Fields {
-    pub(super) fn of_file(top: Top) -> Self {
-        let left = top
-            .into_iter()
-            .map(|(name, node)| (name, (node.referenced.line(), node.value)))
-            .collect();
-        Self {
-            path: String::new(),
-            left,
+    pub(super) fn of_file(root: &Node, mistakes: &mut Mistakes) -> Self {
+        Self::of(String::new(), root, mistakes)
+    }
+
+    fn of(path: String, node: &Node, mistakes: &mut Mistakes) -> Self {
+        if !matches!(node.value, yaml::Value::Map(_) | yaml::Value::Null) {
+            mistakes.add(path.clone(), node.position.line.into(), "must be a mapping");
         }
+        let entries = node.entries().iter();
+        let left = entries
+            .map(|(key, node)| (key.name.clone(), (key.position.line.into(), node.clone())))
+            .collect();
+        Self { path, left }
     }
 
     fn path_of(&self, name: &str) -> String {
@@ -72,25 +59,26 @@ impl Fields {
         }
     }
 
-    fn take(&mut self, name: &str) -> Option<At<Node>> {
-        let field = self.path_of(name);
-        match self.left.remove(name) {
-            None | Some((_, Node::Null(()))) => None,
-            Some((line, value)) => Some(At { field, line, value }),
-        }
+    fn take(&mut self, name: &str) -> Option<At<Value>> {
+        let (line, node) = self.left.remove(name).filter(|(_, node)| !node.is_null())?;
+        Some(At {
+            field: self.path_of(name),
+            line,
+            value: node.to_json(),
+        })
     }
 
     pub(super) fn text(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<String>> {
         let At { field, line, value } = self.take(name)?;
         match value {
-            Node::Text(value) if !value.trim().is_empty() => Some(At { field, line, value }),
-            Node::Number(value) => Some(At {
+            Value::String(value) if !value.trim().is_empty() => Some(At { field, line, value }),
+            Value::Number(value) if value.is_u64() => Some(At {
                 field,
                 line,
                 value: value.to_string(),
             }),
-            // Without quotes `off` and `no` are truth values, and `1.5` is a number.
-            Node::Truth(_) | Node::Other(_) => {
+            // Without quotes, `off` and `no` are booleans, and `1.5` is a number.
+            Value::Bool(_) | Value::Number(_) => {
                 mistakes.add(field, line, "must be a string; put it in quotes");
                 None
             }
@@ -107,7 +95,7 @@ impl Fields {
         why: &str,
         mistakes: &mut Mistakes,
     ) -> Option<At<String>> {
-        let says_nothing = |(_, node): &(u64, Node)| matches!(node, Node::Null(()));
+        let says_nothing = |(_, node): &(u64, Node)| node.is_null();
         if self.left.get(name).is_none_or(says_nothing) {
             let line = self.left.remove(name).map_or(0, |(line, _)| line);
             mistakes.add(self.path_of(name), line, format!("is missing: {why}"));
@@ -118,9 +106,9 @@ impl Fields {
 
     pub(super) fn number(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<u64>> {
         let At { field, line, value } = self.take(name)?;
-        match value {
-            Node::Number(value) => Some(At { field, line, value }),
-            _ => {
+        match value.as_u64() {
+            Some(value) => Some(At { field, line, value }),
+            None => {
                 mistakes.add(field, line, "must be an integer, 0 or more");
                 None
             }
@@ -130,7 +118,7 @@ impl Fields {
     pub(super) fn truth(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<bool> {
         let At { field, line, value } = self.take(name)?;
         match value {
-            Node::Truth(value) => Some(value),
+            Value::Bool(value) => Some(value),
             _ => {
                 mistakes.add(field, line, "must be `true` or `false`");
                 None
@@ -147,10 +135,10 @@ impl Fields {
         let fields = self.fields(name, mistakes);
         let mut texts = BTreeMap::new();
         for (name, (line, node)) in fields.left {
-            let text = match node {
-                Node::Text(text) => text,
-                Node::Number(number) => number.to_string(),
-                Node::Truth(truth) => truth.to_string(),
+            let text = match node.to_json() {
+                Value::String(text) => text,
+                Value::Number(number) if number.is_u64() => number.to_string(),
+                Value::Bool(truth) => truth.to_string(),
                 _ => {
                     let field = format!("{}.{name}", fields.path);
                     mistakes.add(field, line, "must be a string");
@@ -164,14 +152,14 @@ impl Fields {
 
     pub(super) fn texts(&mut self, name: &str, mistakes: &mut Mistakes) -> Option<At<Vec<String>>> {
         let At { field, line, value } = self.take(name)?;
-        let Node::List(items) = value else {
+        let Value::Array(items) = value else {
             mistakes.add(field, line, "must be a list");
             return None;
         };
         let mut texts = Vec::new();
         for (place, item) in items.into_iter().enumerate() {
             match item {
-                Node::Text(text) if !text.trim().is_empty() => texts.push(text),
+                Value::String(text) if !text.trim().is_empty() => texts.push(text),
                 _ => mistakes.add(
                     format!("{field}[{place}]"),
                     line,
@@ -188,26 +176,8 @@ impl Fields {
 
     /// A mapping inside this one; an empty one where it is absent.
     pub(super) fn fields(&mut self, name: &str, mistakes: &mut Mistakes) -> Fields {
-        let path = self.path_of(name);
-        let (line, left) = match self.take(name) {
-            None => (0, BTreeMap::new()),
-            Some(At {
-                line,
-                value: Node::Map(map),
-                ..
-            }) => (line, map),
-            Some(At { line, .. }) => {
-                mistakes.add(path.clone(), line, "must be a mapping");
-                (line, BTreeMap::new())
-            }
-        };
-        Fields {
-            path,
-            left: left
-                .into_iter()
-                .map(|(name, node)| (name, (line, node)))
-                .collect(),
-        }
+        let (_, node) = self.left.remove(name).unwrap_or_default();
+        Self::of(self.path_of(name), &node, mistakes)
     }
 
     pub(super) fn is_empty(&self) -> bool {

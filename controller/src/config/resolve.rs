@@ -5,10 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jiff::SignedDuration;
-
 use super::naming;
-use super::raw::{At, Fields, Mistakes, Top};
+use super::raw::{At, Fields, Mistakes};
 use super::{Config, Kubernetes, Listen, Log, Mistake, RootFiles, admission, ports};
 use crate::telemetry::{LogFormat, check_level};
 
@@ -63,21 +61,15 @@ pub(super) fn resolve_with<T>(
     text: &str,
     read: impl FnOnce(Fields, &mut Mistakes) -> Option<T>,
 ) -> Result<T, Vec<Mistake>> {
-    let top: Top = if text.trim().is_empty() {
-        Top::new()
-    } else {
-        serde_saphyr::from_str(text).map_err(|failure| {
-            // The default formatter gives advice about the library's API.
-            let failure = failure.render_with_formatter(&serde_saphyr::UserMessageFormatter);
-            vec![Mistake {
-                field: String::new(),
-                line: 0,
-                text: format!("is not valid YAML: {failure}"),
-            }]
-        })?
-    };
+    let root = xds_api::yaml::parse_one(text).map_err(|error| {
+        vec![Mistake {
+            field: String::new(),
+            line: error.position.line.into(),
+            text: format!("is not valid YAML: {}", error.kind),
+        }]
+    })?;
     let mut mistakes = Mistakes::default();
-    let resolved = read(Fields::of_file(top), &mut mistakes);
+    let resolved = read(Fields::of_file(&root, &mut mistakes), &mut mistakes);
     match resolved {
         Some(resolved) if mistakes.0.is_empty() => Ok(resolved),
         _ => {
@@ -265,10 +257,11 @@ pub(super) fn socket_address(
     let Some(At { field, line, value }) = given else {
         return anywhere;
     };
-    if let Ok(address) = value.parse::<SocketAddr>() {
+    let literal = value.replacen("localhost", "127.0.0.1", 1);
+    if let Ok(address) = literal.parse::<SocketAddr>() {
         return address;
     }
-    if let Ok(ip) = value.trim_matches(['[', ']']).parse::<IpAddr>() {
+    if let Ok(ip) = literal.trim_matches(['[', ']']).parse::<IpAddr>() {
         return SocketAddr::new(ip, port);
     }
     mistakes.add(
@@ -411,14 +404,11 @@ fn read_duration(
     let Some(At { field, line, value }) = file.text(name, mistakes) else {
         return default;
     };
-    let parsed = value
-        .parse::<SignedDuration>()
-        .ok()
-        .and_then(|span| Duration::try_from(span).ok());
+    let parsed = crate::language::duration::of_setting(&value);
     let wrong = match parsed {
         Some(span) if range.contains(&span) => return span,
         Some(_) => format!("`{value}` is out of range; use {spoken}"),
-        None => format!("`{value}` is not a duration; use, for example, `24h` or `90m`"),
+        None => format!("`{value}` is not a duration; use, for example, `90m`, `24h` or `7d`"),
     };
     mistakes.add(field, line, wrong);
     default

@@ -198,6 +198,8 @@ impl<'a> Fields<'a> {
     /// Reports what nobody asked for.
     pub(super) fn finish(self) {
         for name in self.map.keys() {
+            // Without a space after its colon, a value such as a token becomes part of the key.
+            let name = name.split_inclusive([':', '=', ' ']).next().unwrap_or(name);
             let known = self.known.join(", ");
             let text = format!("unknown field; valid fields are: {known}");
             self.problems.add(self.at(name), text);

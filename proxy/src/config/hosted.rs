@@ -36,7 +36,7 @@ pub enum Hosted {
 impl Hosted {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, InvalidConfig> {
-        let text = std::fs::read_to_string(path).map_err(|error| InvalidConfig {
+        let text = xds_api::yaml::read_file(path).map_err(|error| InvalidConfig {
             problems: vec![Problem {
                 path: String::new(),
                 message: format!("cannot read {}: {error}", path.display()),
@@ -83,11 +83,9 @@ impl FromStr for Hosted {
 
     fn from_str(text: &str) -> Result<Self, InvalidConfig> {
         let problems = Problems::default();
-        let hosted = match serde_saphyr::from_str::<serde_json::Value>(text) {
-            Ok(value) => super::read(Fields::root(value, &problems)),
+        let hosted = match xds_api::yaml::parse_one(text) {
+            Ok(root) => super::read(Fields::root(root.to_json(), &problems)),
             Err(error) => {
-                // The default formatter gives advice that is meant for users of the library.
-                let error = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
                 problems.add("", format!("invalid YAML: {error}"));
                 None
             }

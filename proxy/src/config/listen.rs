@@ -1,6 +1,7 @@
 //! Where the proxy listens. Every address can be set, so that several sidecars can share a host.
 
 use super::fields::Fields;
+use super::values::Address;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -52,7 +53,7 @@ impl Listen {
         let mesh = binds(&mut fields, "mesh", everywhere(MESH_PORT));
         let dns = binds(&mut fields, "dns", loopback(DNS_PORT));
         let metrics = binds(&mut fields, "metrics", everywhere(METRICS_PORT));
-        let admin = fields.text("admin");
+        let admin = fields.text("admin").map(|Address(address)| address);
         let admin = admin.unwrap_or(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ADMIN_PORT));
         let listen = Self {
             outbound,
@@ -97,7 +98,7 @@ impl Listen {
 
 fn binds(fields: &mut Fields<'_>, name: &'static str, default: Vec<Bind>) -> Vec<Bind> {
     let required = true;
-    let bind = |address: SocketAddr| Bind { address, required };
+    let bind = |Address(address)| Bind { address, required };
     let Some(addresses) = fields.texts(name) else {
         return default;
     };

@@ -119,7 +119,7 @@ colour: red
             "listen.admin: 0.0.0.0:4790: must be a loopback address",
             "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
             "workers: 0: must be an integer from 1 to 64",
-            "drainTimeout: \"fast\": must be a duration such as 500ms, 5s, 2m or 1h",
+            "drainTimeout: \"fast\": expected a duration such as 250ms, 1.5s, 1m30s or 7d",
             "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
         ],
     );
@@ -288,4 +288,20 @@ fn what_is_not_a_mapping_is_refused() {
 fn a_key_that_stands_twice_is_refused() {
     let refused = "workers: 1\nworkers: 2".parse::<Config>().unwrap_err();
     assert!(refused.to_string().contains("duplicate"), "{refused}");
+}
+
+#[test]
+fn errors_never_quote_an_inline_join_token() {
+    for text in [
+        "joinToken: SECRET\n  workers: 1",
+        "joinToken: SECRET\njoinToken: SECRET",
+        "joinToken: 'SECRET",
+        "joinToken: [SECRET]",
+        "joinToken: !SECRET",
+        "{joinToken:SECRET}",
+        "joinToken SECRET",
+    ] {
+        let error = text.parse::<Config>().unwrap_err().to_string();
+        assert!(!error.contains("SECRET"), "{error}");
+    }
 }

@@ -2,8 +2,10 @@
 
 use serde::{Serialize, Serializer};
 use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
+use xds_api::duration::DurationError;
 
 /// A place to connect to, by name or by address. A v6 address stands in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -225,37 +227,49 @@ impl FromStr for LogFormat {
     }
 }
 
-/// A duration as people write it: `500ms`, `5s`, `2m`, `1h`.
-pub(super) struct Span(pub(super) Duration);
+/// An IP address with a port. The host `localhost` stands for 127.0.0.1.
+pub(super) struct Address(pub(super) SocketAddr);
 
-impl FromStr for Span {
+impl FromStr for Address {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "must be a duration such as 500ms, 5s, 2m or 1h";
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| WANTED)?;
-        let millis = match unit {
-            "ms" => Some(number),
-            "s" => number.checked_mul(1_000),
-            "m" => number.checked_mul(60_000),
-            "h" => number.checked_mul(3_600_000),
-            _ => None,
+        let address = match text.strip_prefix("localhost:") {
+            Some(port) => port
+                .parse()
+                .ok()
+                .map(|port| (Ipv4Addr::LOCALHOST, port).into()),
+            None => text.parse().ok(),
         };
-        Ok(Self(Duration::from_millis(millis.ok_or(WANTED)?)))
+        address
+            .map(Self)
+            .ok_or("must be an IP address or localhost, with a port, such as 127.0.0.1:8080")
     }
 }
 
-/// Reads a duration as the configuration has them.
-pub fn duration(text: &str) -> Result<Duration, &'static str> {
-    text.parse::<Span>().map(|span| span.0)
+/// A duration such as `500ms`, `1.5s` or `1m30s`.
+pub(super) struct Span(pub(super) Duration);
+
+impl FromStr for Span {
+    type Err = DurationError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        duration(text).map(Self)
+    }
+}
+
+/// Parses a duration in the syntax of the configuration.
+pub fn duration(text: &str) -> Result<Duration, DurationError> {
+    xds_api::duration::parse(text)
 }
 
 /// Writes a duration so that it can be read again.
 pub(super) fn span<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-    match duration.subsec_millis() {
+    match duration.subsec_nanos() {
         0 => serializer.collect_str(&format_args!("{}s", duration.as_secs())),
-        _ => serializer.collect_str(&format_args!("{}ms", duration.as_millis())),
+        nanos if nanos.is_multiple_of(1_000_000) => {
+            serializer.collect_str(&format_args!("{}ms", duration.as_millis()))
+        }
+        _ => serializer.collect_str(&format_args!("{}ns", duration.as_nanos())),
     }
 }

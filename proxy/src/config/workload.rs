@@ -5,7 +5,7 @@ use super::fields::Fields;
 use super::health::HealthCheck;
 use super::hosted::Form;
 use super::users::Users;
-use super::values::{Label, Protocol, Subdomain};
+use super::values::{Address, Label, Protocol, Subdomain};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{AddrParseError, IpAddr, SocketAddr};
@@ -167,7 +167,7 @@ impl Port {
         let name = fields.text::<String>("name").unwrap_or_default();
         let port = fields.number("port", PORT);
         let protocol = fields.text("protocol").unwrap_or_default();
-        let application = fields.text("application");
+        let application = fields.text("application").map(|Address(address)| address);
         let health = fields.has("health");
         let health = HealthCheck::read(fields.mapping("health")).filter(|_| health);
         fields.finish();

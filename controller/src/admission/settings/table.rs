@@ -278,7 +278,10 @@ pub(super) const SETTINGS: &[Setting] = &[
         meaning: "How long the sidecar drains open connections on shutdown. The pod's termination grace period must be long enough for this.",
         read: |settings, text| {
             let span = span(text, DRAIN_LIMIT)?;
-            let text = format!("{}s", span.as_secs());
+            let text = match span.subsec_millis() {
+                0 => format!("{}s", span.as_secs()),
+                _ => format!("{}ms", span.as_millis()),
+            };
             settings.proxy.insert("drainTimeout", json!(text));
             Ok(())
         },

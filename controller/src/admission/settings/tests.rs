@@ -145,3 +145,9 @@ fn the_page_says_what_the_table_says() {
         "docs/reference/annotations.md is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
     );
 }
+
+#[test]
+fn delays_are_bare_seconds_or_durations() {
+    let delays = ["90", "1m30s", "1.5s", "2h"].map(|text| super::values::seconds(text).ok());
+    assert_eq!(delays, [Some(90), Some(90), None, None]);
+}

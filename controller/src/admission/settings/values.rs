@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use jiff::SignedDuration;
 
 /// `enabled` or `disabled`; Linkerd's `true` and `false` are understood.
 pub(super) fn switch(text: &str) -> Result<bool, String> {
@@ -43,12 +42,18 @@ pub(super) fn id(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Seconds of a container's end. The limit is longer than any grace period that a pod is given.
+/// Parses a delay, as bare seconds or as a duration. The limit exceeds any usual grace period.
 pub(super) fn seconds(text: &str) -> Result<u32, String> {
     const LIMIT: u32 = 3_600;
-    match text.parse() {
-        Ok(seconds @ 0..=LIMIT) => Ok(seconds),
-        _ => Err(format!("`{text}` is not a number from 0 to {LIMIT}")),
+    let with_unit = xds_api::duration::parse(text)
+        .ok()
+        .filter(|span| span.subsec_nanos() == 0);
+    let with_unit = with_unit.and_then(|span| span.as_secs().try_into().ok());
+    match text.parse().ok().or(with_unit) {
+        Some(seconds @ 0..=LIMIT) => Ok(seconds),
+        _ => Err(format!(
+            "`{text}` is not a whole number of seconds from 0 to {LIMIT}"
+        )),
     }
 }
 
@@ -115,8 +120,7 @@ fn factor(suffix: &str) -> Option<f64> {
 
 /// `30s`, `2m` and their like.
 pub(super) fn span(text: &str, most: Duration) -> Result<Duration, String> {
-    let span = text.parse::<SignedDuration>().ok();
-    let span = span.and_then(|span| Duration::try_from(span).ok());
+    let span = crate::language::duration::of_setting(text);
     let span = span.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
     if span > most {
         return Err(format!(
