@@ -193,7 +193,8 @@ impl Place {
             .find(|document| document.file == problem.file)
             .filter(|_| problem.line > 0)
             .and_then(|document| document.text.lines().nth(problem.line as usize - 1))
-            .filter(|text| text.len() <= QUOTED)
+            // A sidecar's configuration may have been applied by mistake.
+            .filter(|text| text.len() <= QUOTED && !text.contains("joinToken"))
             .map(|text| {
                 // Behind the end at most: a formatter panics at a width above 65,535.
                 let column = (problem.column as usize).min(text.len() + 1);

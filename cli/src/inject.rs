@@ -1,19 +1,24 @@
-//! Marks workloads for the injector, or takes the mark away, in texts that people keep: order, comments and everything unknown stay as they are.
+//! Adds or removes the injection annotation by editing the text of a file, so that its order, its
+//! comments and its unknown fields stay as they are.
+//!
+//! The result is parsed again, and is returned only if nothing but the annotation has changed.
 
+mod annotation;
 mod edit;
-mod tree;
+mod targets;
+mod verify;
 
-use std::ops::Range;
+use serde_json::Value;
+use xds_api::yaml::{self, Budget, Document};
 
 use edit::Edits;
-use tree::{Entry, Node, Shape};
-
-pub use tree::Unreadable;
 
 /// The annotation, or label, that the injector asks for.
 pub(crate) const MARK: &str = "maille.dev/inject";
 /// Its value where a sidecar is wanted.
 const ENABLED: &str = "enabled";
+/// Each pass expands one level of aliases around a pod template. Real files have one or two.
+const MAX_PASSES: usize = 16;
 
 /// What is done with every workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,128 +38,90 @@ pub struct Done {
     pub skipped: Option<&'static str>,
 }
 
+/// The reason why a file cannot be changed.
+#[derive(Debug, thiserror::Error)]
+pub enum InjectError {
+    /// The text cannot be parsed.
+    #[error("invalid YAML or JSON")]
+    Invalid(#[from] yaml::Error),
+    /// No edit was found that changes only the annotation.
+    #[error(
+        "the edit would change more than the annotation maille.dev/inject; edit the file by hand"
+    )]
+    Unsafe,
+}
+
 /// Changes every workload in a text of YAML or JSON documents.
 ///
 /// # Errors
-/// The text is neither.
-pub fn change(text: &str, wish: Wish) -> Result<(String, Vec<Done>), Unreadable> {
-    let mut edits = Edits::new(text);
-    let mut done = Vec::new();
-    for document in tree::read(text)? {
-        object(&document, wish, &mut edits, &mut done);
-    }
-    Ok((edits.apply(), done))
-}
-
-fn object(node: &Node, wish: Wish, edits: &mut Edits<'_>, done: &mut Vec<Done>) {
-    let kind = node.text(&["kind"]).unwrap_or_default();
-    if let (true, Some(Shape::List(items))) = (
-        kind.ends_with("List"),
-        node.at(&["items"]).map(|items| &items.shape),
-    ) {
-        for item in items {
-            object(item, wish, edits, done);
+/// The text is neither, or cannot be edited safely.
+pub fn change(text: &str, wish: Wish) -> Result<(String, Vec<Done>), InjectError> {
+    let mut current = text.to_owned();
+    for _ in 0..MAX_PASSES {
+        let mut pass = Pass::new(&current);
+        let mut budget = Budget::for_input(current.len());
+        for (index, document) in yaml::parse(&current, &mut budget).enumerate() {
+            pass.edit(index, &document?, wish);
         }
-        return;
-    }
-    if kind.is_empty() {
-        return;
-    }
-    let name = node
-        .text(&["metadata", "name"])
-        .or_else(|| node.text(&["metadata", "generateName"]));
-    let skipped = match marked(kind) {
-        None => Some("this kind has no pods"),
-        Some(path) => match (node.at(path), wish) {
-            (None, _) => Some("it has no pod template"),
-            (Some(template), Wish::Inject) => inject(template, edits).err(),
-            (Some(template), Wish::Uninject) => uninject(template, edits).err(),
-        },
-    };
-    done.push(Done {
-        object: format!("{}/{}", kind.to_lowercase(), name.unwrap_or("?")),
-        skipped,
-    });
-}
-
-/// Where the object is whose metadata has the mark: the pod, its template, or the namespace.
-fn marked(kind: &str) -> Option<&'static [&'static str]> {
-    match kind {
-        "Pod" | "Namespace" => Some(&[]),
-        "Deployment"
-        | "StatefulSet"
-        | "DaemonSet"
-        | "ReplicaSet"
-        | "ReplicationController"
-        | "Job" => Some(&["spec", "template"]),
-        "CronJob" => Some(&["spec", "jobTemplate", "spec", "template"]),
-        _ => None,
-    }
-}
-
-fn inject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
-    if template.text(&["spec", "hostNetwork"]) == Some("true") {
-        return Err("it uses hostNetwork, so a sidecar cannot intercept its traffic");
-    }
-    if template.text(&["metadata", "labels", MARK]) == Some("disabled") {
-        return Err("its label maille.dev/inject is set to disabled");
-    }
-    match template.text(&["metadata", "annotations", MARK]) {
-        Some(ENABLED) => return Err("injection is already enabled"),
-        Some("disabled") => return Err("its annotation maille.dev/inject is set to disabled"),
-        _ => {}
-    }
-    // The deepest map that is there gets what is missing below it.
-    let path = ["metadata", "annotations", MARK];
-    let mut place = template;
-    for (depth, name) in path.iter().enumerate() {
-        let missing = &path[depth..];
-        let entry = match &place.shape {
-            Shape::Map(entries) => entries.iter().find(|entry| entry.key == *name),
-            Shape::Alias => return Err("its metadata is a YAML alias; expand the alias first"),
-            _ => return Err("its metadata is not a map"),
-        };
-        let Some(entry) = entry else {
-            edits.add(place, missing, ENABLED);
-            return Ok(());
-        };
-        if entry.value.is_null() || depth == path.len() - 1 {
-            edits.replace(entry, &missing[1..], ENABLED);
-            return Ok(());
+        if pass.expansions.is_empty() {
+            let edited = pass.edits.apply();
+            verify::only_annotations_differ(text, &edited, &pass.changed, wish)?;
+            return Ok((edited, pass.done));
         }
-        place = &entry.value;
+        current = pass.expansions.apply();
     }
-    Ok(())
+    Err(InjectError::Unsafe)
 }
 
-fn uninject(template: &Node, edits: &mut Edits<'_>) -> Result<(), &'static str> {
-    if template.text(&["metadata", "annotations", MARK]) == Some("disabled") {
-        return Err("its annotation maille.dev/inject is already set to disabled");
-    }
-    let mut place = template;
-    // What has nothing but the mark was made with it, and goes with it; braces in a block were there before.
-    let mut going: Option<(&Node, usize)> = None;
-    for name in ["metadata", "annotations", MARK] {
-        let Shape::Map(entries) = &place.shape else {
-            return Err("it has no maille.dev/inject annotation");
-        };
-        let found = entries.iter().position(|entry| entry.key == name);
-        let index = found.ok_or("it has no maille.dev/inject annotation")?;
-        let braces = place.flow && going.is_some_and(|(above, _)| !above.flow);
-        if entries.len() > 1 || going.is_none() || braces {
-            going = Some((place, index));
+/// One attempt to edit a text.
+struct Pass<'a> {
+    edits: Edits<'a>,
+    /// Replaces the aliases through which an edit would reach a second place. If there are any,
+    /// they are applied instead of `edits`, and another pass follows.
+    expansions: Edits<'a>,
+    /// The JSON pointer of each edited template, in the list of all documents.
+    changed: Vec<String>,
+    done: Vec<Done>,
+}
+
+impl<'a> Pass<'a> {
+    const fn new(text: &'a str) -> Self {
+        Self {
+            edits: Edits::new(text),
+            expansions: Edits::new(text),
+            changed: Vec::new(),
+            done: Vec::new(),
         }
-        place = &entries[index].value;
     }
-    if let Some((map, index)) = going {
-        edits.remove(map, index);
-    }
-    Ok(())
-}
 
-/// The bytes of an entry, from its key to the end of its value.
-fn extent(entry: &Entry) -> Range<usize> {
-    entry.at.start..entry.value.at.end.max(entry.at.end)
+    fn edit(&mut self, index: usize, document: &Document, wish: Wish) {
+        let json = document.root.clone().merged().to_json();
+        let mut touched = Vec::new();
+        for target in targets::find(&json) {
+            let edited = target.template.and_then(|path| {
+                let pointer = xds_api::pod_templates::pointer(&path);
+                let template = json.pointer(&pointer).unwrap_or(&Value::Null);
+                let node = annotation::descend(&document.root, &path);
+                let node = node.ok_or(targets::NO_TEMPLATE)?;
+                touched.push(match wish {
+                    Wish::Inject => annotation::add(node, template, &mut self.edits)?,
+                    Wish::Uninject => annotation::remove(node, template, &mut self.edits)?,
+                });
+                self.changed.push(format!("/{index}{pointer}"));
+                Ok(())
+            });
+            self.done.push(Done {
+                object: target.object,
+                skipped: edited.err(),
+            });
+        }
+        for (alias, value) in document.aliases() {
+            if touched.iter().any(|span| value.span.contains(*span)) {
+                let copy = value.clone().merged().to_json();
+                self.expansions.push(alias.range(), copy.to_string());
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
 //! Reads what `-f` names: files, folders, standard input.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use xds_api::generated::maille::v1 as api;
+use xds_api::yaml::{self, MAX_INPUT_BYTES};
 
 use crate::failure::{Exit, Failure, Outcome};
-
-/// The largest sum of all inputs: what a controller reads at once, far above any mesh written by hand.
-const INPUT_LIMIT: usize = 16 << 20;
 
 /// Reads every named input, in the order given; a folder's files in the order of their names.
 ///
@@ -29,9 +26,10 @@ pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
         .iter()
         .map(|document| document.text.len())
         .sum::<usize>();
-    if size > INPUT_LIMIT {
-        let message =
-            format!("the input is {size} bytes, over the limit of {INPUT_LIMIT} bytes per write");
+    if size > MAX_INPUT_BYTES {
+        let message = format!(
+            "the input is {size} bytes, over the limit of {MAX_INPUT_BYTES} bytes per write"
+        );
         return Err(
             Failure::new(Exit::Refused, message).next("split it and apply the parts separately")
         );
@@ -40,13 +38,8 @@ pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
 }
 
 fn standard_input() -> Outcome<api::Document> {
-    let mut text = String::new();
-    // One byte more than allowed, so that too much is seen and not cut.
-    std::io::stdin()
-        .lock()
-        .take(INPUT_LIMIT as u64 + 1)
-        .read_to_string(&mut text)
-        .map_err(|error| Failure::failed("cannot read standard input").caused_by(error))?;
+    let text = yaml::read(std::io::stdin().lock())
+        .map_err(|error| unreadable(Path::new("standard input"), error))?;
     Ok(api::Document {
         file: "-".into(),
         text,
@@ -82,7 +75,7 @@ fn is_text(path: &Path) -> bool {
 }
 
 fn file(name: &Path) -> Outcome<api::Document> {
-    let text = std::fs::read_to_string(name).map_err(|error| unreadable(name, error))?;
+    let text = yaml::read_file(name).map_err(|error| unreadable(name, error))?;
     Ok(api::Document {
         file: name.display().to_string(),
         text,
@@ -90,10 +83,10 @@ fn file(name: &Path) -> Outcome<api::Document> {
 }
 
 fn unreadable(name: &Path, error: std::io::Error) -> Failure {
-    let exit = if error.kind() == std::io::ErrorKind::NotFound {
-        Exit::NotFound
-    } else {
-        Exit::Failed
+    let exit = match error.kind() {
+        std::io::ErrorKind::NotFound => Exit::NotFound,
+        std::io::ErrorKind::FileTooLarge => Exit::Refused,
+        _ => Exit::Failed,
     };
     Failure::new(exit, format!("cannot read {}", name.display())).caused_by(error)
 }

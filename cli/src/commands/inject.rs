@@ -43,7 +43,7 @@ fn marked(documents: &[Document], wish: Wish) -> Outcome<String> {
     let mut texts = Vec::new();
     for document in documents {
         let changed = change(&document.text, wish).map_err(|error| {
-            Failure::new(Exit::Refused, format!("cannot read {}", document.file)).caused_by(error)
+            Failure::new(Exit::Refused, format!("cannot edit {}", document.file)).caused_by(error)
         })?;
         changed.1.iter().for_each(|done| say(&told(done, wish)));
         texts.push(changed.0);
@@ -68,9 +68,13 @@ fn joined(texts: impl IntoIterator<Item = String>) -> String {
     for text in texts {
         if !all.is_empty() {
             let newline = if all.ends_with('\n') { "" } else { "\n" };
-            let begun = text.starts_with("---");
             all += newline;
-            all += if begun { "" } else { "---\n" };
+            all += match text.split_whitespace().next() {
+                Some("---") => "",
+                // Only the end of a document may precede a directive.
+                Some("%YAML" | "%TAG") => "...\n",
+                _ => "---\n",
+            };
         }
         all += &text;
     }

@@ -2,23 +2,24 @@
 
 use std::ops::Range;
 
-use super::extent;
-use super::tree::{Entry, Node, Shape};
+use xds_api::yaml::{Node, Style};
 
 /// Changes that do not overlap.
 pub(super) struct Edits<'a> {
     text: &'a str,
-    newline: &'static str,
     changes: Vec<(Range<usize>, String)>,
 }
 
 impl<'a> Edits<'a> {
-    pub(super) fn new(text: &'a str) -> Edits<'a> {
+    pub(super) const fn new(text: &'a str) -> Edits<'a> {
         Edits {
             text,
-            newline: if text.contains("\r\n") { "\r\n" } else { "\n" },
             changes: Vec::new(),
         }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.changes.is_empty()
     }
 
     pub(super) fn apply(mut self) -> String {
@@ -35,51 +36,49 @@ impl<'a> Edits<'a> {
 
     /// Puts a value into a map, before what is there, below the names of `path`.
     pub(super) fn add(&mut self, map: &Node, path: &[&str], value: &str) {
-        let Shape::Map(entries) = &map.shape else {
-            return;
-        };
-        let Some(first) = entries.first() else {
-            let inside = map.at.start + 1;
+        let Some((first, _)) = map.entries().first() else {
+            let inside = map.span.range().start + 1;
             return self.push(inside..inside, flow(path, value));
         };
-        let at = first.at.start;
+        let at = first.entry.range().start;
         let (before, alone) = self.before(at);
         let column = before.chars().count();
-        let new = match (map.flow, alone) {
-            (true, true) => format!("{},{}{before}", flow(path, value), self.newline),
+        let new = match (map.style == Style::Flow, alone) {
+            (true, true) => format!("{},{}{before}", flow(path, value), self.newline()),
             (true, false) => format!("{}, ", flow(path, value)),
             (false, _) => self.block(path, value, column),
         };
         self.push(at..at, new);
     }
 
-    /// Gives an entry another value: `value` below the names of `path`.
-    pub(super) fn replace(&mut self, entry: &Entry, path: &[&str], value: &str) {
+    /// Replaces the value of an entry with `value` below the names of `path`.
+    pub(super) fn replace(&mut self, old: &Node, path: &[&str], value: &str) {
         let new = if path.is_empty() {
             value.to_owned()
         } else {
             format!("{{{}}}", flow(path, value))
         };
-        if !entry.value.at.is_empty() {
-            let quoted = self.text[entry.value.at.clone()].starts_with('"') && path.is_empty();
+        let bytes = old.span.range();
+        if !bytes.is_empty() {
+            let quoted = self.text[bytes.clone()].starts_with('"') && path.is_empty();
             let new = if quoted { format!("\"{new}\"") } else { new };
-            return self.push(entry.value.at.clone(), new);
+            return self.push(bytes, new);
         }
-        // Nothing stands after the colon.
-        let rest = &self.text[entry.at.end..];
-        let colon = entry.at.end + rest.find(':').map_or(0, |length| length + 1);
+        // The value is empty, and its span is at the end of the key.
+        let rest = &self.text[bytes.end..];
+        let colon = bytes.end + rest.find(':').map_or(0, |length| length + 1);
         self.push(colon..colon, format!(" {new}"));
     }
 
     /// Takes an entry out of a map.
     pub(super) fn remove(&mut self, map: &Node, index: usize) {
-        let Shape::Map(entries) = &map.shape else {
-            return;
-        };
-        let own = extent(&entries[index]);
+        let entries = map.entries();
+        let own = entries[index].0.entry.range();
         let (before, alone) = self.before(own.start);
-        let next = entries.get(index + 1).map(|next| next.at.start);
-        let range = if alone && !map.flow {
+        let next = entries
+            .get(index + 1)
+            .map(|(next, _)| next.entry.range().start);
+        let range = if alone && map.style != Style::Flow {
             // Its lines, with what is said after it.
             let rest = &self.text[own.end..];
             let line = rest.find('\n').map_or(rest.len(), |length| length + 1);
@@ -87,14 +86,25 @@ impl<'a> Edits<'a> {
         } else if let Some(next) = next {
             own.start..next
         } else if let Some(previous) = index.checked_sub(1) {
-            extent(&entries[previous]).end..own.end
+            entries[previous].0.entry.range().end..own.end
         } else {
             own
         };
         self.push(range, String::new());
     }
 
-    fn push(&mut self, range: Range<usize>, new: String) {
+    /// Returns the line end of the first line.
+    fn newline(&self) -> &'static str {
+        let first = self.text.split_inclusive('\n').next();
+        if first.is_some_and(|line| line.ends_with("\r\n")) {
+            "\r\n"
+        } else {
+            "\n"
+        }
+    }
+
+    /// Replaces a range of bytes.
+    pub(super) fn push(&mut self, range: Range<usize>, new: String) {
         self.changes.push((range, new));
     }
 
@@ -119,7 +129,7 @@ impl<'a> Edits<'a> {
             } else {
                 column
             };
-            lines += &format!("{name}:{end}{}{}", self.newline, " ".repeat(next));
+            lines += &format!("{name}:{end}{}{}", self.newline(), " ".repeat(next));
         }
         lines
     }

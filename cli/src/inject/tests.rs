@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use serde_json::json;
+
 use super::*;
 
 /// Injects, and takes it back: the text is again what it was.
@@ -100,8 +102,85 @@ fn what_is_skipped_says_why() {
         "pod/?",
         "is set to disabled",
     );
-    check("x: &a {}\nkind: Pod\nmetadata: *a", "pod/?", "alias");
+    check("kind: Pod\nmetadata: [a]", "pod/?", "not a map");
     let disabled = "kind: Pod\nmetadata:\n  annotations:\n    maille.dev/inject: disabled\n";
     assert_eq!(change(disabled, Wish::Uninject).unwrap().0, disabled);
     assert!(change("a: b: c", Wish::Inject).is_err());
+}
+
+fn meaning(text: &str) -> Value {
+    serde_saphyr::from_str(text).unwrap()
+}
+
+#[test]
+fn aliases_and_merge_keys_keep_their_meaning() {
+    let team = json!({"team": "shop"});
+    for text in [
+        "metadata: &m\n  annotations:\n    team: shop\nspec:\n  template:\n    metadata:\n      <<: *m\n      labels: {}\n",
+        "metadata: &m {annotations: {team: shop}}\nspec: {template: {metadata: *m}}\n",
+        "metadata: {annotations: &a {team: shop}}\nspec: {template: {metadata: {annotations: *a}}}\n",
+        "metadata: {annotations: &a {team: shop}}\nspec: {template: {metadata: {annotations: {<<: *a}}}}\n",
+        "spec:\n  template:\n    metadata: &m\n      annotations:\n        team: shop\nmetadata: *m\n",
+        "metadata: &m {annotations: {team: shop}}\nx: &t {metadata: {<<: [{a: 1}, *m]}}\nspec: {template: {<<: *t}}\n",
+    ] {
+        let text = format!("# Kept.\nkind: Deployment\n{text}");
+        let (injected, _) = change(&text, Wish::Inject).unwrap();
+        assert!(injected.starts_with("# Kept.\n"), "{injected}");
+        let object = meaning(&injected);
+        assert_eq!(object["metadata"]["annotations"], team, "{injected}");
+        assert_eq!(
+            object["spec"]["template"]["metadata"]["annotations"],
+            json!({"team": "shop", MARK: "enabled"}),
+            "{injected}"
+        );
+        let (back, _) = change(&injected, Wish::Uninject).unwrap();
+        assert_eq!(meaning(&back), meaning(&text), "{back}");
+    }
+}
+
+#[test]
+fn unrelated_aliases_stay_as_they_are() {
+    check(
+        "kind: Pod\nmetadata:\n  labels: &l {a: b}\nspec:\n  nodeSelector: *l\n",
+        "kind: Pod\nmetadata:\n  annotations:\n    maille.dev/inject: enabled\n  labels: &l {a: b}\nspec:\n  nodeSelector: *l\n",
+    );
+}
+
+#[test]
+fn uninject_does_not_uncover_merged_annotations() {
+    let text = "x: &m {annotations: {a: b}}\nkind: Pod\nmetadata:\n  <<: *m\n  annotations:\n    maille.dev/inject: enabled\n";
+    let (back, _) = change(text, Wish::Uninject).unwrap();
+    assert_eq!(meaning(&back)["metadata"], json!({"annotations": null}));
+}
+
+#[test]
+fn an_edit_that_would_change_the_meaning_is_rejected() {
+    // The new entry would take over the anchor of the first key.
+    let text = "kind: Pod\nmetadata:\n  &k name: a\nx: *k\n";
+    assert!(matches!(
+        change(text, Wish::Inject),
+        Err(InjectError::Unsafe)
+    ));
+}
+
+#[test]
+fn every_pod_template_of_any_kind_is_injected() {
+    let template = json!({"spec": {"containers": []}});
+    let spec = json!({"leaderTemplate": template, "jobs": [{"template": template}]});
+    let text = json!({"kind": "Custom", "spec": spec}).to_string();
+    let spec = &meaning(&change(&text, Wish::Inject).unwrap().0)["spec"];
+    for template in [&spec["leaderTemplate"], &spec["jobs"][0]["template"]] {
+        assert_eq!(template["metadata"]["annotations"][MARK], "enabled");
+    }
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_text_panics(
+        rest in "(\n|\n  |\n    |metadata: |annotations: |maille.dev/inject: |&a |\\*a |<<: |[{}\\[\\],?|é]){0,14}",
+    ) {
+        for wish in [Wish::Inject, Wish::Uninject] {
+            let _ = change(&format!("kind: Pod\nmetadata: {rest}"), wish);
+        }
+    }
 }

@@ -1,20 +1,14 @@
 //! Workloads in YAML or JSON, as people keep them: every pod in them is injected, or taken back. What has no pod in it comes out as it went in.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde_json::Value;
-use serde_saphyr::UserMessageFormatter;
+use xds_api::pod_templates;
+use xds_api::yaml::{self, Budget};
 
 use super::inject::{Injector, Outcome, Surroundings};
 use super::uninject::uninject;
-
-/// Where kinds that make pods keep how these look: Deployments and their like, Jobs, CronJobs, PodTemplates, and pods themselves.
-const TEMPLATES: [&str; 4] = [
-    "/spec/template",
-    "/spec/jobTemplate/spec/template",
-    "/template",
-    "",
-];
 
 /// What became of one workload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +54,7 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
     let documents = read(text)?;
     let namespaces = namespaces(&documents);
     let mut refused = Vec::new();
-    let done = rewrite(documents, |namespace, pod| {
+    let done = rewrite(text, documents, |namespace, pod| {
         let around = Surroundings {
             namespace: namespaces.get(namespace).unwrap_or(&Value::Null),
             is_file: true,
@@ -95,69 +89,37 @@ pub fn inject_file(text: &str, injector: &Injector) -> Result<(String, Vec<Repor
 /// # Errors
 /// The text cannot be read.
 pub fn uninject_file(text: &str) -> Result<(String, Vec<Report>), FileError> {
-    Ok(rewrite(read(text)?, |_, pod| match uninject(pod) {
+    Ok(rewrite(text, read(text)?, |_, pod| match uninject(pod) {
         Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
         None => (None, "skipped: no sidecar to remove".to_owned()),
     }))
 }
 
-/// A document, and how it was written.
-struct Document<'a> {
-    text: &'a str,
+/// A document, and its bytes in the text.
+struct Document {
+    bytes: Range<usize>,
     value: Value,
 }
 
-fn read(text: &str) -> Result<Vec<Document<'_>>, FileError> {
-    let mut documents = Vec::new();
-    for (at, text) in split(text).into_iter().enumerate() {
-        let value = parse(text).map_err(|text| FileError::Unreadable {
-            number: at + 1,
-            text,
+fn read(text: &str) -> Result<Vec<Document>, FileError> {
+    let mut budget = Budget::for_input(text.len());
+    let read = |(index, document): (usize, Result<yaml::Document, yaml::Error>)| {
+        let document = document.map_err(|error| FileError::Unreadable {
+            number: index + 1,
+            text: error.to_string(),
         })?;
-        documents.push(Document { text, value });
-    }
-    Ok(documents)
-}
-
-fn parse(text: &str) -> Result<Value, String> {
-    if is_json(text)
-        && let Ok(value) = serde_json::from_str(text)
-    {
-        return Ok(value);
-    }
-    // As kubectl reads it: `0644` is a file's mode, `yes` a truth value. A whole cluster's workloads may stand in one text.
-    let options = serde_saphyr::options! {
-        budget: None,
-        legacy_octal_numbers: true,
-        with_snippet: false,
+        Ok(Document {
+            bytes: document.root.span.range().start..document.end,
+            value: document.root.merged().to_json(),
+        })
     };
-    let value = serde_saphyr::from_str_with_options::<Option<Value>>(text, options);
-    value
-        .map(Option::unwrap_or_default)
-        .map_err(|error| error.render_with_formatter(&UserMessageFormatter))
+    yaml::parse(text, &mut budget)
+        .enumerate()
+        .map(read)
+        .collect()
 }
 
-/// Or YAML that looks like it, which comes out as JSON then.
-fn is_json(text: &str) -> bool {
-    text.trim_start().starts_with('{')
-}
-
-/// At the lines that begin a document: in YAML no text can hold one.
-fn split(text: &str) -> Vec<&str> {
-    let (mut documents, mut from, mut at) = (Vec::new(), 0, 0);
-    for line in text.split_inclusive('\n') {
-        let rest = line.strip_prefix("---");
-        if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace)) {
-            documents.push(&text[from..at]);
-            from = at + line.len();
-        }
-        at += line.len();
-    }
-    documents.push(&text[from..]);
-    documents
-}
-
-fn namespaces(documents: &[Document<'_>]) -> BTreeMap<String, Value> {
+fn namespaces(documents: &[Document]) -> BTreeMap<String, Value> {
     let values = documents.iter().map(|document| &document.value);
     let namespaces = values.filter(|value| value["kind"] == "Namespace");
     let named = namespaces.filter_map(|value| {
@@ -167,23 +129,33 @@ fn namespaces(documents: &[Document<'_>]) -> BTreeMap<String, Value> {
     named.collect()
 }
 
+/// Replaces the documents that `with` changes, and copies the rest of the text.
 fn rewrite(
-    documents: Vec<Document<'_>>,
+    text: &str,
+    documents: Vec<Document>,
     mut with: impl FnMut(&str, &Value) -> (Option<Value>, String),
 ) -> (String, Vec<Report>) {
-    let (mut texts, mut reports) = (Vec::new(), Vec::new());
-    for Document { text, mut value } in documents {
+    let (mut output, mut copied, mut reports) = (String::new(), 0, Vec::new());
+    for Document { bytes, mut value } in documents {
         let mut has_changed = false;
         each_object(&mut value, &mut |object| {
             has_changed |= rewrite_object(object, &mut with, &mut reports);
         });
-        texts.push(match has_changed {
-            false => text.to_owned(),
-            true if is_json(text) => format!("{value:#}\n"),
-            true => serde_saphyr::to_string(&value).expect("what was YAML can be YAML again"),
-        });
+        if !has_changed {
+            continue;
+        }
+        output.push_str(text[copied..bytes.start].trim_end_matches(' '));
+        if !output.is_empty() && !output.ends_with('\n') {
+            output.push('\n');
+        }
+        copied = bytes.end;
+        output += &if text[bytes].starts_with('{') {
+            format!("{value:#}")
+        } else {
+            serde_saphyr::to_string(&value).expect("every JSON value can be written as YAML")
+        };
     }
-    (texts.join("---\n"), reports)
+    (output + &text[copied..], reports)
 }
 
 /// A list's items are objects of their own.
@@ -197,19 +169,12 @@ fn each_object(value: &mut Value, with: &mut dyn FnMut(&mut Value)) {
     }
 }
 
-/// Answers whether it has changed.
+/// Rewrites every pod template of an object. Returns whether one has changed.
 fn rewrite_object(
     object: &mut Value,
     with: &mut impl FnMut(&str, &Value) -> (Option<Value>, String),
     reports: &mut Vec<Report>,
 ) -> bool {
-    let is_pod = |place: &&str| {
-        let found = object.pointer(place);
-        found.is_some_and(|pod| pod["spec"]["containers"].is_array())
-    };
-    let Some(place) = TEMPLATES.into_iter().find(is_pod) else {
-        return false;
-    };
     let metadata = &object["metadata"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let name = format!(
@@ -218,16 +183,19 @@ fn rewrite_object(
         text(&metadata["name"])
     );
     let namespace = text(&metadata["namespace"]);
-    let pod = object
-        .pointer_mut(place)
-        .expect("it was found a moment ago");
-    let (changed, text) = with(&namespace, pod);
-    reports.push(Report { object: name, text });
-    match changed {
-        Some(changed) => {
+    let mut has_changed = false;
+    for path in pod_templates::find(object) {
+        let pod = object.pointer_mut(&pod_templates::pointer(&path));
+        let Some(pod) = pod.filter(|pod| pod["spec"]["containers"].is_array()) else {
+            continue;
+        };
+        let (changed, text) = with(&namespace, pod);
+        let object = name.clone();
+        reports.push(Report { object, text });
+        if let Some(changed) = changed {
             *pod = changed;
-            true
+            has_changed = true;
         }
-        None => false,
     }
+    has_changed
 }

@@ -779,6 +779,23 @@ fn workloads_in_files_are_injected_and_come_back_as_they_were() {
 }
 
 #[test]
+fn manual_injection_follows_merge_keys_and_any_separator() {
+    let text = "--- # first\nkind: Rollout\nmetadata: &m {name: a, annotations: {team: shop}}\nspec:\n  template:\n    metadata: {<<: *m}\n    spec: {containers: [{name: a}]}\n...\n--- {kind: Pod, metadata: {name: b}, spec: {containers: [{name: b}]}}\n---\nkind: Service\n";
+    let (done, reports) = inject_file(text, &injector(|_| ())).unwrap();
+    let reports: Vec<String> = reports.iter().map(ToString::to_string).collect();
+    assert_eq!(reports, ["rollout a: injected", "pod b: injected"]);
+    let documents: Vec<Value> = serde_saphyr::from_str_multiple(&done).unwrap();
+    let annotations = &documents[0]["spec"]["template"]["metadata"]["annotations"];
+    assert_eq!(annotations["team"], "shop", "{done}");
+    assert_eq!(
+        documents[0]["metadata"]["annotations"],
+        json!({"team": "shop"})
+    );
+    assert!(documents[1].to_string().contains("maille-proxy"), "{done}");
+    assert_eq!(documents[2], json!({"kind": "Service"}));
+}
+
+#[test]
 fn what_a_namespace_says_anew_is_refused_where_its_pods_would_be() {
     let namespace = |label: &str, annotation: &str| {
         let metadata =

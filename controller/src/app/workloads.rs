@@ -1,6 +1,6 @@
 //! `inject` and `uninject`: workloads come in as text and go out as text; what was done is told beside it.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
 use super::Failure;
 use super::arguments::WithConfig;
@@ -20,9 +20,7 @@ pub(super) fn uninject() -> Result<(), Failure> {
 fn filter(
     with: impl FnOnce(&str) -> Result<(String, Vec<Report>), FileError>,
 ) -> Result<(), Failure> {
-    let mut text = String::new();
-    let read = std::io::stdin().read_to_string(&mut text);
-    read.map_err(|source| Failure::Read {
+    let text = xds_api::yaml::read(std::io::stdin()).map_err(|source| Failure::Read {
         path: "-".into(),
         remedy: "pass workload manifests as YAML or JSON on standard input",
         source,
