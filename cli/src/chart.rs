@@ -2,6 +2,7 @@
 
 mod manifest;
 mod schema;
+mod set;
 mod values;
 
 use std::collections::BTreeSet;
@@ -82,13 +83,7 @@ impl Chart {
     /// # Errors
     /// The values are not what the chart's schema asks for, or the chart itself is wrong.
     pub fn render(&self, given: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
-        let values = self.checked(given)?;
-        let chart = self.values("Chart.yaml")?;
-        let data = json!({
-            "Values": values,
-            "Release": {"Name": self.name, "Namespace": namespace},
-            "Chart": {"Name": self.name, "Version": chart["version"], "AppVersion": chart["appVersion"]},
-        });
+        let data = self.data(&self.checked(given)?, namespace)?;
         let is_template = |path: &str| path.starts_with("templates/") && !path.ends_with(".txt");
         let templates = self.files.iter().filter(|(path, _)| is_template(path));
         let mut known = Templates::default();
@@ -110,6 +105,16 @@ impl Chart {
         Ok(manifests)
     }
 
+    /// Returns the root object of the chart's templates.
+    fn data(&self, values: &Value, namespace: &str) -> Outcome<Value> {
+        let chart = self.values("Chart.yaml")?;
+        Ok(json!({
+            "Values": values,
+            "Release": {"Name": self.name, "Namespace": namespace},
+            "Chart": {"Name": self.name, "Version": chart["version"], "AppVersion": chart["appVersion"]},
+        }))
+    }
+
     /// The given values over the chart's own, as far as the schema allows them.
     fn checked(&self, given: &Value) -> Outcome<Value> {
         let values = values::settled(overlay(self.values("values.yaml")?, given.clone()));
@@ -127,6 +132,28 @@ impl Chart {
         let message = format!("invalid values for chart {}", self.name);
         Err(Failure::new(Exit::Refused, message).at(problems.into_iter().map(place).collect()))
     }
+}
+
+/// Renders any template with the helpers and default values of the control plane's chart.
+///
+/// # Errors
+/// The bytes are not a valid template, or rendering fails or exceeds a limit.
+pub fn render_template(bytes: &[u8]) -> Outcome<String> {
+    const NAME: &str = "template";
+    let text = xds_api::yaml::decode(bytes)
+        .map_err(|error| Failure::failed("cannot read the template").caused_by(error))?;
+    let chart = Chart::control_plane();
+    let mut templates = Templates::default();
+    for (path, helpers) in chart
+        .files
+        .iter()
+        .filter(|(path, _)| path.ends_with(".tpl"))
+    {
+        templates.add(path, helpers).map_err(broken)?;
+    }
+    templates.add(NAME, &text).map_err(broken)?;
+    let data = chart.data(&chart.values("values.yaml")?, "maille-system")?;
+    templates.render(NAME, &data).map_err(broken)
 }
 
 /// What no value can cause: a test renders the charts.

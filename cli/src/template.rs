@@ -6,6 +6,7 @@
 mod evaluate;
 mod functions;
 mod lex;
+mod limits;
 mod parse;
 
 use std::collections::BTreeMap;

@@ -14,8 +14,12 @@ pub struct Given {
     /// Like --set, but always treat the value as a string.
     #[arg(long, value_name = "PATH=VALUE")]
     pub set_string: Vec<String>,
-    /// A values file. Can be repeated. Later files take precedence, and --set overrides all files.
-    #[arg(long, value_name = "FILE")]
+    /// Like --set, but with JSON values, such as `podLabels={"team":"shop"}`.
+    #[arg(long, value_name = "PATH=JSON")]
+    pub set_json: Vec<String>,
+    /// A values file, or `-` for standard input. Can be repeated. Later files take precedence, and
+    /// --set overrides all files.
+    #[arg(short = 'f', long, value_name = "FILE")]
     pub values: Vec<PathBuf>,
 }
 

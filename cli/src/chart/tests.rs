@@ -335,3 +335,19 @@ fn every_rule_of_the_schemas_is_known() {
         walk(&chart.values("values.schema.json").unwrap(), chart.name);
     }
 }
+
+#[test]
+fn any_template_is_rendered_with_the_default_values() {
+    let text = render_template(b"{{ .Release.Name }} {{ .Values.replicas }}").unwrap();
+    assert_eq!(text, "maille 3");
+}
+
+proptest::proptest! {
+    #[test]
+    fn no_template_panics(
+        bytes in proptest::prelude::any::<Vec<u8>>(),
+        text in r#"(\{\{-? (if |range |with |end|else|\$a := |define "a"|include "a" |indent |printf "%s" |toYaml |quote )?([(|)] |\.Values |\. |\$a |-?[0-9]{1,12} |"é" ){0,3}-?\}\}|é){0,8}"#,
+    ) {
+        let _ = (render_template(&bytes), render_template(text.as_bytes()));
+    }
+}

@@ -167,6 +167,7 @@ fn over(values: Value, given: &Given) -> Outcome<Value> {
         files: given.values.clone(),
         set: given.set.clone(),
         set_text: given.set_string.clone(),
+        set_json: given.set_json.clone(),
     };
     settings.over(values)
 }

@@ -2,11 +2,9 @@
 
 use serde_json::Value;
 
+use super::limits::{MAX_INCLUDE_DEPTH, Work};
 use super::parse::{Base, Call, Node, Pipeline, Term};
 use super::{Definition, Mistake, Templates, Wrong, functions};
-
-/// How deep templates may include each other: a chart needs a few, a circle has no end.
-const DEPTH_LIMIT: usize = 50;
 
 pub(super) fn render(templates: &Templates, name: &str, data: &Value) -> Result<String, Mistake> {
     let missing = || Mistake {
@@ -16,9 +14,11 @@ pub(super) fn render(templates: &Templates, name: &str, data: &Value) -> Result<
         message: "template not found".to_owned(),
     };
     let definition = templates.definitions.get(name).ok_or_else(missing)?;
-    definition_text(templates, definition, data, 0).map_err(|failure| match failure {
-        Failure::Here(wrong) => templates.mistake(&definition.file, wrong),
-        Failure::Elsewhere(mistake) => mistake,
+    definition_text(templates, definition, data, 0, &Work::default()).map_err(|failure| {
+        match failure {
+            Failure::Here(wrong) => templates.mistake(&definition.file, wrong),
+            Failure::Elsewhere(mistake) => mistake,
+        }
     })
 }
 
@@ -39,10 +39,12 @@ fn definition_text(
     definition: &Definition,
     data: &Value,
     depth: usize,
+    work: &Work,
 ) -> Result<String, Failure> {
     let mut rendering = Rendering {
         templates,
         depth,
+        work,
         output: String::new(),
         // `$` is what the template was given.
         variables: vec![(String::new(), data.clone())],
@@ -53,7 +55,9 @@ fn definition_text(
 
 struct Rendering<'a> {
     templates: &'a Templates,
+    /// The nesting of actions, parentheses and includes.
     depth: usize,
+    work: &'a Work,
     output: String,
     variables: Vec<(String, Value)>,
 }
@@ -62,14 +66,19 @@ impl Rendering<'_> {
     /// Variables that are made in a body end with it.
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), Failure> {
         let known = self.variables.len();
+        self.depth += 1;
         let done = nodes.iter().try_for_each(|node| self.node(node, dot));
+        self.depth -= 1;
         self.variables.truncate(known);
         done
     }
 
     fn node(&mut self, node: &Node, dot: &Value) -> Result<(), Failure> {
         match node {
-            Node::Text(text) => self.output.push_str(text),
+            Node::Text(text) => {
+                self.work.charge_bytes(text.len(), 0)?;
+                self.output.push_str(text);
+            }
             Node::Print(pipeline) => {
                 let at = pipeline.calls.first().map_or(0, |call| call.at);
                 let value = self.pipeline(pipeline, dot)?;
@@ -169,9 +178,13 @@ impl Rendering<'_> {
 
     fn pipeline(&mut self, pipeline: &Pipeline, dot: &Value) -> Result<Value, Failure> {
         let mut piped = None;
+        self.depth += 1;
         for call in &pipeline.calls {
-            piped = Some(self.call(call, piped, dot)?);
+            let value = self.call(call, piped, dot)?;
+            self.work.charge(&value, call.at)?;
+            piped = Some(value);
         }
+        self.depth -= 1;
         Ok(piped.unwrap_or_default())
     }
 
@@ -225,11 +238,11 @@ impl Rendering<'_> {
         let Some(definition) = self.templates.definitions.get(name) else {
             return Err(Wrong::new(at, format!("no template defines `{name}`")).into());
         };
-        if self.depth == DEPTH_LIMIT {
+        if self.depth >= MAX_INCLUDE_DEPTH {
             return Err(Wrong::new(at, format!("`{name}` includes itself recursively")).into());
         }
         let data = rest.first().unwrap_or(&Value::Null);
-        let text = definition_text(self.templates, definition, data, self.depth + 1);
+        let text = definition_text(self.templates, definition, data, self.depth, self.work);
         text.map(Value::from).map_err(|failure| match failure {
             Failure::Here(wrong) => {
                 Failure::Elsewhere(self.templates.mistake(&definition.file, wrong))
@@ -239,20 +252,27 @@ impl Rendering<'_> {
     }
 
     fn term(&mut self, term: &Term, dot: &Value) -> Result<Value, Failure> {
-        let value = match &term.base {
-            Base::Dot => dot.clone(),
-            Base::Literal(value) => value.clone(),
-            Base::Group(pipeline) => self.pipeline(pipeline, dot)?,
+        let computed;
+        let base = match &term.base {
+            Base::Dot => dot,
+            Base::Literal(value) => value,
+            Base::Group(pipeline) => {
+                computed = self.pipeline(pipeline, dot)?;
+                &computed
+            }
             Base::Function(name) => {
-                functions::call(name, &[]).map_err(|message| Wrong::new(term.at, message))?
+                let result = functions::call(name, &[]);
+                computed = result.map_err(|message| Wrong::new(term.at, message))?;
+                &computed
             }
             Base::Variable(name) => {
                 let found = self.variables.iter().rev().find(|(known, _)| known == name);
-                let (_, value) = found.ok_or_else(|| unknown_variable(name, term.at))?;
-                value.clone()
+                &found.ok_or_else(|| unknown_variable(name, term.at))?.1
             }
         };
-        Ok(field(value, &term.fields).map_err(|message| Wrong::new(term.at, message))?)
+        let value = field(base, &term.fields).map_err(|message| Wrong::new(term.at, message))?;
+        self.work.charge(value, term.at)?;
+        Ok(value.clone())
     }
 }
 
@@ -261,10 +281,10 @@ fn unknown_variable(name: &str, at: usize) -> Wrong {
 }
 
 /// A key that a map does not have is nothing; a key of nothing is a mistake, as in Go.
-fn field(mut value: Value, fields: &[String]) -> Result<Value, String> {
+fn field<'a>(mut value: &'a Value, fields: &[String]) -> Result<&'a Value, String> {
     for (index, name) in fields.iter().enumerate() {
         value = match value {
-            Value::Object(mut map) => map.remove(name).unwrap_or_default(),
+            Value::Object(_) => &value[name],
             other => {
                 let path = fields[..index].join(".");
                 let what = if other.is_null() {

@@ -4,6 +4,8 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
+use super::limits::MAX_WORK;
+
 /// What a value is where a condition is asked: nothing, zero and what is empty are false.
 pub(super) fn truth(value: &Value) -> bool {
     match value {
@@ -46,9 +48,9 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         ("quote", [Value::Null]) => Value::from(""),
         ("quote", [value]) => Value::from(quote(value)?),
         ("toYaml", [value]) => Value::from(yaml(value)?),
-        ("indent", [width, value]) => Value::from(indent(&text(value)?, whole(width))),
+        ("indent", [width, value]) => Value::from(indent(&text(value)?, whole(width))?),
         ("nindent", [width, value]) => {
-            Value::from(format!("\n{}", indent(&text(value)?, whole(width))))
+            Value::from(format!("\n{}", indent(&text(value)?, whole(width))?))
         }
         (
             "not" | "eq" | "ne" | "lt" | "gt" | "default" | "int" | "printf" | "quote" | "toYaml"
@@ -63,9 +65,13 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
 }
 
 /// Every line, empty ones too: so does Sprig.
-fn indent(text: &str, width: i64) -> String {
-    let pad = " ".repeat(usize::try_from(width).unwrap_or_default());
-    format!("{pad}{}", text.replace('\n', &format!("\n{pad}")))
+fn indent(text: &str, width: i64) -> Result<String, String> {
+    let width = usize::try_from(width).unwrap_or_default();
+    if width.saturating_mul(text.split('\n').count()) > MAX_WORK {
+        return Err(format!("an indentation of {width} is too wide"));
+    }
+    let pad = " ".repeat(width);
+    Ok(format!("{pad}{}", text.replace('\n', &format!("\n{pad}"))))
 }
 
 fn quote(value: &Value) -> Result<String, String> {

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::Wrong;
 use super::lex::{Placed, Token};
+use super::limits::MAX_NESTING;
 
 #[derive(Debug)]
 pub(super) enum Node {
@@ -76,6 +77,7 @@ pub(super) fn file(tokens: Vec<Placed>, length: usize) -> Result<Parsed, Wrong> 
     let mut parser = Parser {
         tokens: tokens.into_iter(),
         end: length,
+        depth: 0,
         defined: Vec::new(),
     };
     let (body, ended) = parser.body(true)?;
@@ -91,6 +93,7 @@ pub(super) fn file(tokens: Vec<Placed>, length: usize) -> Result<Parsed, Wrong> 
 struct Parser {
     tokens: IntoIter<Placed>,
     end: usize,
+    depth: usize,
     defined: Vec<(String, Vec<Node>)>,
 }
 
@@ -131,6 +134,18 @@ impl Parser {
             return Ok(());
         }
         Err(Wrong::new(at, format!("expected {what}")))
+    }
+
+    /// Parses one level further down.
+    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T, Wrong>) -> Result<T, Wrong> {
+        if self.depth == MAX_NESTING {
+            let message = format!("nested more than {MAX_NESTING} levels deep");
+            return Err(Wrong::new(self.at(), message));
+        }
+        self.depth += 1;
+        let parsed = parse(self);
+        self.depth -= 1;
+        parsed
     }
 
     fn close(&mut self) -> Result<(), Wrong> {
@@ -204,7 +219,7 @@ impl Parser {
                 }
                 let over = self.pipeline()?;
                 self.close()?;
-                let (body, otherwise) = self.branches(word, at)?;
+                let (body, otherwise) = self.nested(|parser| parser.branches(word, at))?;
                 Ok(Node::Range {
                     names,
                     over,
@@ -256,7 +271,7 @@ impl Parser {
     fn branch(&mut self, word: &str, at: usize) -> Result<Node, Wrong> {
         let value = self.pipeline()?;
         self.close()?;
-        let (then, otherwise) = self.branches(word, at)?;
+        let (then, otherwise) = self.nested(|parser| parser.branches(word, at))?;
         Ok(if word == "if" {
             Node::If {
                 condition: value,
@@ -348,7 +363,7 @@ impl Parser {
             Some(Token::Literal(value)) => Base::Literal(value),
             Some(Token::Word(name)) => Base::Function(name),
             Some(Token::Left) => {
-                let inner = self.pipeline()?;
+                let inner = self.nested(Self::pipeline)?;
                 self.expect(&Token::Right, "`)`")?;
                 Base::Group(inner)
             }

@@ -137,3 +137,27 @@ fn a_mistake_says_where_it_is() {
     );
     check("{{ 1.5 }}", "1:4: `1.5` is not an integer");
 }
+
+#[test]
+fn stack_memory_and_time_are_bounded() {
+    let data = json!({"list": vec![0; 100]});
+    let loops = "{{range $.list}}".repeat(6) + &"{{end}}".repeat(6);
+    let doubling = r#"{{$a := "x"}}{{range .list}}{{$a = printf "%s%s" $a $a}}{{end}}"#;
+    let (open, close) = ("(".repeat(39), ")".repeat(39));
+    let recursive = format!(r#"{{{{ {open}include "x.yaml" .{close} }}}}"#);
+    for (text, expected) in [
+        (format!("{{{{ {} }}}}", "(".repeat(100_000)), "levels deep"),
+        ("{{if 1}}".repeat(100_000), "levels deep"),
+        (
+            "{{if 1}}".to_owned() + &"{{else if 1}}".repeat(100_000),
+            "levels deep",
+        ),
+        (r#"{{indent 9000000000000 "x"}}"#.to_owned(), "too wide"),
+        (loops, "copies more than"),
+        (doubling.to_owned(), "copies more than"),
+        (recursive, "recursively"),
+    ] {
+        let message = render(&text, &data).unwrap_err().message;
+        assert!(message.contains(expected), "{message}");
+    }
+}
