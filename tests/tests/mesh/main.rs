@@ -20,6 +20,8 @@ mod ejection;
 mod forming;
 mod grpc;
 mod history;
+mod input_files;
+mod input_limits;
 mod lapsed;
 mod live;
 mod loads;

@@ -1,0 +1,10 @@
+joinTokenFile: /etc/maille/proxy.token
+workload:
+  namespace: shop
+  name: web-1
+  labels: {app: web}
+  addresses: [10.0.0.11]
+  ports:
+  - {name: http, port: 8080, protocol: http, application: "localhost:8080", health: {http: {path: /}}}
+drainTimeout: 30s
+workers: 2
