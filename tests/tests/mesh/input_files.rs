@@ -155,13 +155,7 @@ async fn every_reader_accepts_a_file_from_powershell() -> anyhow::Result<()> {
                       listen: {xds: localhost, peers: localhost, admin: 'localhost:4704', \
                       health: 'localhost:1'}\nkeepIssuance: 7d";
     let proxy = "controllers: [c1:4700]\nworkload: {namespace: a, name: b}\ndrainDelay: 1.5s";
-    let install = [
-        "install",
-        "-f",
-        "-",
-        "--set-json",
-        r#"podLabels={"b":"json"}"#,
-    ];
+    let install = ["install", "-f", "-", "--set-json", r#"podLabels.b="json""#];
     let cases: [(_, &[&str], &str, &[&str]); 4] = [
         (
             binaries.controller(),
