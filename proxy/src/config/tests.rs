@@ -120,7 +120,7 @@ colour: red
             "listen.admin: 0.0.0.0:4790: must be a loopback address",
             "listen.metrics: 127.0.0.1:4740 is already used by listen.outbound",
             "workers: 0: must be an integer from 1 to 64",
-            "drainTimeout: \"fast\": must be a duration such as 500ms, 5s, 2m or 1h",
+            "drainTimeout: \"fast\": expected a duration such as 250ms, 1.5s, 1m30s or 7d",
             "colour: unknown field; valid fields are: controllers, controllerResolvers, joinToken, joinTokenFile, serviceAccountTokenFile, rootsFile, dataDir, trustDomain, workload, workloads, listen, advertise, egress, virtualRanges, redirection, resolvers, http, clientAddress, workers, drainTimeout, drainDelay, log, logFormat, probes, agent",
         ],
     );
@@ -315,4 +315,20 @@ fn the_settings_of_the_data_path_are_read_and_checked() {
             "clientAddress.forwardedFor: \"set\": must be add, append or off",
         ],
     );
+}
+
+#[test]
+fn errors_never_quote_an_inline_join_token() {
+    for text in [
+        "joinToken: SECRET\n  workers: 1",
+        "joinToken: SECRET\njoinToken: SECRET",
+        "joinToken: 'SECRET",
+        "joinToken: [SECRET]",
+        "joinToken: !SECRET",
+        "{joinToken:SECRET}",
+        "joinToken SECRET",
+    ] {
+        let error = text.parse::<Config>().unwrap_err().to_string();
+        assert!(!error.contains("SECRET"), "{error}");
+    }
 }

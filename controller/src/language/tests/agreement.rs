@@ -79,6 +79,7 @@ const fn sample(format: Format) -> &'static str {
             "some"
         }
         Format::LabelValue
+        | Format::AnnotationKey
         | Format::PortName
         | Format::HeaderName
         | Format::HeaderValue
@@ -127,13 +128,11 @@ fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
 }
 
 /// Fields that only what was observed in Kubernetes has: people do not write them.
-const OBSERVED: [&str; 6] = [
+const OBSERVED: [&str; 4] = [
     "clusterIPs",
     "exposure",
     "internalTrafficPolicy",
-    "publishNotReadyAddresses",
     "refused",
-    "sectionName",
 ];
 
 /// serde names the fields that it knows when it meets another.
