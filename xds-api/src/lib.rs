@@ -2,6 +2,7 @@
 //!
 //! Absent: TLS, the mesh, and IO except for `stderr`. The conversation's two halves are pure state machines; controller and proxy add the rest.
 
+pub mod duration;
 pub mod generated;
 pub mod host_names;
 pub mod issuance;
