@@ -1,5 +1,9 @@
 //! The API server of a cluster, by the user's kubeconfig. What it holds is read as JSON: what is asked of it is decided elsewhere.
 
+mod exec_plugin;
+mod x509_v1;
+
+mod client;
 mod forward;
 mod proxy;
 
@@ -43,18 +47,15 @@ impl std::fmt::Debug for Kubernetes {
 }
 
 impl Kubernetes {
-    /// Reads the kubeconfig. Calls nobody yet.
+    /// Reads the kubeconfig and runs its credential plugin. Does not contact the API server.
     ///
     /// # Errors
     /// There is none, or it cannot be used.
     pub async fn open(reach: &ClusterReach) -> Outcome<Kubernetes> {
         let mut config = configuration(reach).await?;
         config.connect_timeout = Some(CONNECT_LIMIT);
-        let client = kube::Client::try_from(config).map_err(|error| {
-            Failure::new(Exit::Refused, "cannot use the kubeconfig").caused_by(error)
-        })?;
         Ok(Kubernetes {
-            client,
+            client: client::build(config).await?,
             patience: ANSWER_LIMIT,
         })
     }
@@ -207,9 +208,11 @@ async fn configuration(reach: &ClusterReach) -> Outcome<kube::Config> {
         context: reach.context.clone(),
         ..KubeConfigOptions::default()
     };
-    // What these errors say has their causes in it.
     let unusable = |error: KubeconfigError| {
-        let message = format!("cannot load the kubeconfig: {error}");
+        // The first line includes the causes. Further lines quote the file, secrets included.
+        let error = error.to_string();
+        let reason = error.lines().next().unwrap_or_default();
+        let message = format!("cannot load the kubeconfig: {reason}");
         Failure::new(Exit::NotFound, message)
             .next("select a kubeconfig with --kubeconfig or KUBECONFIG, and a context with --context; `kubectl config get-contexts` lists the contexts")
     };
@@ -358,6 +361,27 @@ mod tests {
         check(400, "admission webhook \"a\" denied the request", true);
         check(401, "Unauthorized", false);
         check(404, "namespaces \"default\" not found", false);
+    }
+
+    #[tokio::test]
+    async fn a_syntax_error_in_a_kubeconfig_does_not_quote_its_secrets() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(
+            file.path(),
+            "users:\n- user:\n    token: SECRET\n   bad: [\n",
+        )
+        .unwrap();
+        let reach = ClusterReach {
+            context: None,
+            kubeconfig: Some(file.path().to_owned()),
+            control_plane_namespace: String::new(),
+            is_meant: false,
+        };
+        let error = Kubernetes::namespace(&reach).await.unwrap_err().to_string();
+        assert!(
+            error.contains("line 4") && !error.contains("SECRET"),
+            "{error}"
+        );
     }
 
     #[tokio::test]

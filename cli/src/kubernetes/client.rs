@@ -1,0 +1,113 @@
+//! Builds the API client, with the credentials that kubectl would use.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use kube::client::{AuthError, Body};
+use kube::config::ExecConfig;
+use kube::{Client, Config};
+use tokio::sync::Mutex;
+
+use super::exec_plugin::{self, Credential};
+use super::x509_v1;
+use crate::failure::{Exit, Failure, Outcome};
+
+/// Builds a client, and runs the kubeconfig's exec plugin if it has one.
+pub(super) async fn build(mut config: Config) -> Outcome<Client> {
+    let user = &mut config.auth_info;
+    let has_other_credential = user.token.is_some()
+        || user.token_file.is_some()
+        || user.username.is_some()
+        || user.auth_provider.is_some();
+    let Some(plugin) = user.exec.take().filter(|_| !has_other_credential) else {
+        return from_config(config);
+    };
+    let session = Session::start(&config, &plugin).await?;
+    let namespace = config.default_namespace.clone();
+    let service = Renewing(Arc::new(Shared {
+        config,
+        plugin,
+        session: Mutex::new(session),
+    }));
+    Ok(Client::new(service, namespace))
+}
+
+fn from_config(config: Config) -> Outcome<Client> {
+    x509_v1::allow_if_used(&config.auth_info);
+    Client::try_from(config).map_err(|error| match error {
+        // The command of an `auth-provider`. kube's message quotes its arguments and output.
+        kube::Error::Auth(AuthError::AuthExecRun { status, .. }) => {
+            let message = format!("the kubeconfig's auth-provider command failed ({status})");
+            Failure::new(Exit::Refused, message)
+        }
+        error => Failure::new(Exit::Refused, "cannot use the kubeconfig").caused_by(error),
+    })
+}
+
+/// A client with one credential from the plugin.
+struct Session {
+    client: Client,
+    credential: Arc<Credential>,
+}
+
+impl Session {
+    async fn start(config: &Config, plugin: &ExecConfig) -> Outcome<Session> {
+        let credential = exec_plugin::credential(plugin).await.map_err(|message| {
+            Failure::new(Exit::Refused, message)
+                .next("log in to the cluster again, or select another --context")
+        })?;
+        let mut config = config.clone();
+        let user = &mut config.auth_info;
+        user.token = credential.token.clone().map(Into::into);
+        if let (Some(certificate), Some(key)) = (
+            &credential.client_certificate_data,
+            &credential.client_key_data,
+        ) {
+            user.client_certificate_data = Some(STANDARD.encode(certificate));
+            user.client_key_data = Some(STANDARD.encode(key).into());
+        }
+        let client = from_config(config)?;
+        Ok(Session { client, credential })
+    }
+}
+
+/// A service that renews its session when the credential expires, as it may during a watch.
+struct Renewing(Arc<Shared>);
+
+struct Shared {
+    config: Config,
+    plugin: ExecConfig,
+    session: Mutex<Session>,
+}
+
+impl Shared {
+    async fn client(&self) -> Outcome<Client> {
+        let mut session = self.session.lock().await;
+        if session.credential.is_expired() {
+            *session = Session::start(&self.config, &self.plugin).await?;
+        }
+        Ok(session.client.clone())
+    }
+}
+
+impl tower_service::Service<Request<Body>> for Renewing {
+    type Response = Response<Body>;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let shared = Arc::clone(&self.0);
+        Box::pin(async move {
+            let client = shared.client().await?;
+            Ok(client.send(request).await?)
+        })
+    }
+}
