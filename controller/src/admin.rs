@@ -19,6 +19,7 @@ mod rotation;
 mod shared_read;
 mod server;
 mod tokens;
+mod validate;
 mod view;
 
 pub use author::{Author, Callers};

@@ -8,6 +8,7 @@ pub mod check;
 pub mod definition;
 pub mod format;
 pub mod kind;
+mod namespace;
 pub mod node;
 pub mod problem;
 pub mod reference;

@@ -20,4 +20,5 @@ mod loads;
 pub use loads::LoadReports;
 pub use roster::Troubled;
 pub use server::{Discovery, Hashes, Xds};
-pub(crate) use translate::mtls_at;
+pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
+pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

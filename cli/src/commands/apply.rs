@@ -19,6 +19,7 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
         dry_run: args.dry_run,
         client: cluster.writer().to_string(),
         sequence: 1,
+        ..Default::default()
     };
     let answer = cluster
         .call(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))

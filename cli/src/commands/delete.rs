@@ -22,6 +22,7 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
         documents,
         client: cluster.writer().to_string(),
         sequence: 1,
+        ..Default::default()
     };
     let answer = cluster
         .call(async |mut client| Ok(client.delete(request.clone()).await?.into_inner()))

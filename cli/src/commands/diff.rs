@@ -74,6 +74,7 @@ enum Change {
 pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = api::PreviewRequest {
         documents: documents::read(&args.files)?,
+        ..Default::default()
     };
     let answer = cluster
         .call(async |mut client| Ok(client.preview(request.clone()).await?.into_inner()))

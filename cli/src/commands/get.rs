@@ -203,6 +203,7 @@ mod tests {
             columns: columns.iter().map(|text| text.to_string()).collect(),
             cells: cells.iter().map(|text| text.to_string()).collect(),
             wide_columns: 1,
+            implicit: false,
         }
     }
 

@@ -27,6 +27,7 @@ pub(super) async fn run(
         share: *first,
         client: cluster.writer().to_string(),
         sequence: 1,
+        ..Default::default()
     };
     let answer = cluster
         .call(async |mut client| Ok(client.stage(request.clone()).await?.into_inner()))

@@ -364,6 +364,7 @@ async fn apply(
         dry_run: false,
         client: writer.to_string(),
         sequence,
+        ..Default::default()
     };
     let answer = cluster
         .call(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))

@@ -41,8 +41,8 @@ pub(super) struct Plan {
 }
 
 /// Documents to put.
-pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
-    let (written, warnings) = read(documents)?;
+pub(super) fn puts(documents: &[api::Document], namespace: &str) -> Result<Plan, Status> {
+    let (written, warnings) = read(documents, namespace)?;
     let put = |written: &Written| PutObject {
         key: written.key.clone(),
         json: written.object.to_json(),
@@ -69,6 +69,14 @@ pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
 
 /// A reference, or documents, to delete.
 pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
+    if !request.objects.is_empty() {
+        let keys = request.objects.iter().map(|object| {
+            let kind = one_kind(&object.kind)?;
+            let name = place(kind, &object.namespace, &object.name);
+            Ok(ObjectKey::new(kind, name))
+        });
+        return Ok(deletion(keys.collect::<Result<_, Status>>()?, Vec::new()));
+    }
     if request.documents.is_empty() {
         let kind = one_kind(&request.kind)?;
         if request.name.is_empty() {
@@ -80,7 +88,7 @@ pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
         return Ok(deletion([key].into(), Vec::new()));
     }
     // What a document says is of no matter here, but one that is wrong may name something else than is meant.
-    let (written, _) = read(&request.documents)?;
+    let (written, _) = read(&request.documents, &request.namespace)?;
     let keys = written.iter().map(|written| written.key.clone()).collect();
     Ok(deletion(keys, written))
 }
@@ -104,7 +112,10 @@ fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
     }
 }
 
-fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Status> {
+fn read(
+    documents: &[api::Document],
+    namespace: &str,
+) -> Result<(Vec<Written>, Vec<String>), Status> {
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     if bytes > TEXT_BYTES {
         let message = format!(
@@ -112,11 +123,12 @@ fn read(documents: &[api::Document]) -> Result<(Vec<Written>, Vec<String>), Stat
         );
         return Err(Status::invalid_argument(message));
     }
-    let reading = language::read(
+    let mut reading = language::read(
         documents
             .iter()
             .map(|document| (document.file.as_str(), document.text.as_str())),
     );
+    reading.require_namespace(namespace);
     if !reading.problems.is_empty() {
         return Err(refused(reading.problems));
     }
@@ -263,7 +275,7 @@ pub(super) fn kinds(name: &str) -> Result<Vec<Kind>, Status> {
 }
 
 /// One kind by any usual form of its name.
-fn one_kind(name: &str) -> Result<Kind, Status> {
+pub(super) fn one_kind(name: &str) -> Result<Kind, Status> {
     kind::by_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
 }
 

@@ -92,7 +92,7 @@ impl Objects for MeshObjects {
         author: &Author,
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
-        let plan = documents::puts(&request.documents)?;
+        let plan = documents::puts(&request.documents, &request.namespace)?;
         let (client, sequence, dry_run) =
             (request.client.as_str(), request.sequence, request.dry_run);
         let applied = self
@@ -141,7 +141,14 @@ impl Objects for MeshObjects {
         author: &Author,
         request: api::DeleteRequest,
     ) -> Result<api::DeleteResponse, Status> {
-        let plan = documents::deletes(&request)?;
+        let mut plan = documents::deletes(&request)?;
+        if request.ignore_not_found {
+            // Authorize first, so that the response does not reveal which objects exist.
+            plan.check(author).await?;
+            let state = self.agreement.read().await?;
+            let deletes = &mut plan.write.deletes;
+            deletes.retain(|delete| state.mesh().stored(&delete.key).is_some());
+        }
         let (client, sequence) = (request.client.as_str(), request.sequence);
         let applied = self
             .write(
@@ -150,7 +157,7 @@ impl Objects for MeshObjects {
                     author,
                     client,
                     sequence,
-                    dry_run: false,
+                    dry_run: request.dry_run,
                 },
             )
             .await?;

@@ -67,7 +67,7 @@ impl Rollouts {
         author: &Author,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
-        let plan = documents::puts(&request.documents)?;
+        let plan = documents::puts(&request.documents, &request.namespace)?;
         plan.check(author).await?;
         let viewer = author.seeing(rights::SEE_PROXIES).await?;
         let state = self.agreement.read().await?;
@@ -94,7 +94,7 @@ impl Rollouts {
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let plan = documents::puts(&request.documents)?;
+        let plan = documents::puts(&request.documents, &request.namespace)?;
         plan.check(author).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
@@ -331,7 +331,7 @@ mod tests {
             file: "mesh.yaml".to_owned(),
             text: service("web") + policy,
         };
-        let plan = documents::puts(&[document]).expect("it can be read");
+        let plan = documents::puts(&[document], "").expect("it can be read");
         let told = warnings(&plan, &Log::new().state).join("\n");
         assert!(told.contains("selects no workloads"), "{told}");
     }

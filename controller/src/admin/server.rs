@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::{Request, Response, Status, async_trait};
+use xds_api::maille::v1 as api;
 use xds_api::maille::v1::admin_server::{Admin, AdminServer};
 use xds_api::maille::v1::create_token_request::Purpose;
 use xds_api::maille::v1::{
@@ -27,7 +28,7 @@ use super::rollouts::{self, Rollouts};
 use super::rotation::Rotation;
 use super::shared_read::SharedRead;
 use super::tokens::Tokens;
-use super::{Author, Callers, documents};
+use super::{Author, Callers, documents, validate, view};
 use crate::agreement::Agreement;
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
@@ -171,6 +172,41 @@ impl Admin for AdminService {
             .delete(&author, request.into_inner())
             .await
             .map(Response::new)
+    }
+
+    async fn validate(
+        &self,
+        request: Request<api::ValidateRequest>,
+    ) -> Result<Response<api::ValidateResponse>, Status> {
+        let author = self.callers.author(&request)?;
+        let response = validate::validate(&author, &*self.agreement, request.get_ref()).await;
+        response.map(Response::new)
+    }
+
+    async fn explain(
+        &self,
+        request: Request<api::ExplainRequest>,
+    ) -> Result<Response<api::ExplainResponse>, Status> {
+        self.callers.author(&request)?;
+        let kind = documents::one_kind(&request.get_ref().kind)?;
+        Ok(Response::new(view::explain(kind)))
+    }
+
+    async fn await_change(
+        &self,
+        request: Request<api::AwaitChangeRequest>,
+    ) -> Result<Response<api::AwaitChangeResponse>, Status> {
+        self.callers.author(&request)?;
+        let request = request.into_inner();
+        let limit = Duration::from_millis(request.limit_millis.into()).min(AWAIT_LIMIT);
+        if !limit.is_zero() {
+            let mut states = self.agreement.state();
+            let changed = states.wait_for(|state| state.mesh().index() > request.index);
+            // The response is the current index, whether or not it has changed in time.
+            drop(tokio::time::timeout(limit, changed).await);
+        }
+        let index = self.agreement.read().await?.mesh().index();
+        Ok(Response::new(api::AwaitChangeResponse { index }))
     }
 
     async fn preview(

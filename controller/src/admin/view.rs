@@ -1,6 +1,9 @@
 //! Objects as `maille get` shows them: their stored text with a status, and cells for a table. Pure.
 
+mod explain;
+mod implicit;
 mod routes;
+mod settings;
 
 use serde_json::{Value, json};
 use tonic::Status;
@@ -11,30 +14,45 @@ use crate::capabilities::Audience;
 use crate::model::{
     AnyObject, Endpoint, Health, Kind, Mesh, MeshMode, Name, ObjectKey,
     kinds::{
-        AuthorizationPolicySpec, MeshSettingsSpec, PortRef, ServiceSpec, TrafficPolicySpec,
-        WorkloadSpec, authorization_policy::TargetRef,
+        AuthorizationPolicySpec, PortRef, ServiceSpec, TrafficPolicySpec,
+        authorization_policy::TargetRef,
     },
     mesh::{Entry, Stored},
-    relations, vip,
+    relations,
 };
 use crate::xds;
 
-/// The objects that a request asks for, by kind and name.
+pub(super) use explain::explain;
+
+/// Lists the objects that a request asks for, ordered by kind and name.
+///
+/// `all` lists only stored objects, so that it exports exactly what was applied.
 pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Object>, Status> {
     let kinds = kinds(&request.kind)?;
-    let wanted = |kind: Kind, name: &Name| {
-        let here = place(kind, &request.namespace, "").namespace;
-        (request.all_namespaces || name.namespace == here)
-            && (request.name.is_empty() || name.name == request.name)
-    };
     let audience = &Audience::of(mesh);
-    let of_kind = |kind: Kind| {
+    let mut all = Vec::new();
+    for &kind in &kinds {
+        let namespace = place(kind, &request.namespace, "").namespace;
+        let wanted = |name: &Name| {
+            (request.all_namespaces || name.namespace == namespace)
+                && (request.name.is_empty() || name.name == request.name)
+        };
         let stored = mesh.stored_of(kind).into_iter();
-        stored
-            .filter(move |(name, _)| wanted(kind, name))
-            .map(move |(name, stored)| object(mesh, audience, kind, name, stored))
-    };
-    Ok(kinds.into_iter().flat_map(of_kind).collect())
+        let mut objects: Vec<api::Object> = stored
+            .filter(|(name, _)| wanted(name))
+            .map(|(name, stored)| object(mesh, audience, kind, name, stored))
+            .collect();
+        if kinds.len() == 1 {
+            let implicit = implicit::list(mesh, kind, wanted);
+            objects.extend(implicit.iter().map(|one| api::Object {
+                implicit: true,
+                ..object(mesh, audience, kind, &one.name, one.as_stored())
+            }));
+            objects.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+        }
+        all.append(&mut objects);
+    }
+    Ok(all)
 }
 
 /// What is shown of one object beside its text.
@@ -62,10 +80,7 @@ fn object(
             let key = ObjectKey::new(kind, name.clone());
             Some(routes::shown(mesh, &key, stored.changed_at))
         }
-        Kind::Workload => mesh
-            .workloads()
-            .get(name)
-            .map(|entry| workload(mesh, name, entry)),
+        Kind::Workload => Some(workload(mesh, name)),
         Kind::AuthorizationPolicy => mesh
             .authorization_policies()
             .get(name)
@@ -74,7 +89,7 @@ fn object(
             .traffic_policies()
             .get(name)
             .map(|entry| traffic_policy(mesh, name, entry)),
-        _ => mesh.settings().map(|entry| settings(entry)),
+        _ => Some(settings::shown(mesh)),
     };
     let mut shown = shown.unwrap_or_default();
     // What is stored was read before it was written.
@@ -112,6 +127,7 @@ fn object(
         columns,
         cells,
         wide_columns,
+        implicit: false,
     }
 }
 
@@ -204,7 +220,7 @@ const fn mesh_mode(mode: MeshMode) -> &'static str {
     }
 }
 
-fn workload(mesh: &Mesh, name: &Name, entry: &Entry<WorkloadSpec>) -> Shown {
+fn workload(mesh: &Mesh, name: &Name) -> Shown {
     let instance = mesh.instances().get(name).map(|entry| &entry.instance);
     let services: Vec<&str> = mesh
         .services_selecting(&name.namespace, &mesh.merged_labels(name))
@@ -213,11 +229,11 @@ fn workload(mesh: &Mesh, name: &Name, entry: &Entry<WorkloadSpec>) -> Shown {
         .collect();
     let addresses: Vec<String> = match instance {
         Some(instance) => instance.addresses.clone(),
-        None => entry
-            .object
-            .spec
-            .addresses
-            .iter()
+        None => mesh
+            .workloads()
+            .get(name)
+            .into_iter()
+            .flat_map(|entry| &entry.object.spec.addresses)
             .map(ToString::to_string)
             .collect(),
     };
@@ -225,16 +241,14 @@ fn workload(mesh: &Mesh, name: &Name, entry: &Entry<WorkloadSpec>) -> Shown {
         let ports = instance.ports.iter();
         ports.map(|port| json!({"port": port.port, "name": port.name, "health": health(port.health())})).collect::<Vec<_>>()
     });
+    let has_sidecar = instance.is_some_and(|instance| instance.mesh() != MeshMode::None);
     let identity = instance
         .map(|instance| instance.identity.clone())
         .unwrap_or_default();
     Shown {
         cells: vec![
             ("addresses", addresses.join(",")),
-            (
-                "sidecar",
-                if instance.is_some() { "yes" } else { "no" }.to_owned(),
-            ),
+            ("sidecar", if has_sidecar { "yes" } else { "no" }.to_owned()),
             ("identity", identity.clone()),
             ("services", services.join(",")),
         ],
@@ -355,21 +369,6 @@ fn traffic_policy(mesh: &Mesh, name: &Name, entry: &Entry<TrafficPolicySpec>) ->
                 "observedIndex": entry.changed_at,
             }],
         }),
-    }
-}
-
-fn settings(entry: &Entry<MeshSettingsSpec>) -> Shown {
-    let spec = &entry.object.spec;
-    let (v4, v6) = vip::ranges(&spec.vip_range);
-    Shown {
-        cells: vec![
-            ("mtls", format!("{:?}", spec.mtls.mode)),
-            ("overrides", spec.mtls.overrides.len().to_string()),
-            ("authorization", format!("{:?}", spec.default_authorization)),
-            ("virtual ips", format!("{v4} {v6}")),
-        ],
-        wide: Vec::new(),
-        status: json!({ "vipRange": { "v4": v4.to_string(), "v6": v6.to_string() } }),
     }
 }
 

@@ -126,7 +126,8 @@ fn extended_type(fields: &[Field]) -> Option<(&'static str, usize)> {
         .max_by_key(|(_, count)| *count)
 }
 
-fn describe(shape: &Shape) -> String {
+/// Describes a type in Markdown.
+pub(crate) fn describe(shape: &Shape) -> String {
     match shape {
         Shape::Object(_) | Shape::Tagged(..) => {
             shared_name(shape).map_or_else(|| "object".to_owned(), link)

@@ -34,6 +34,7 @@ use super::scope::Dialect;
 use crate::model::{Mesh, Name};
 pub(crate) use nearness::{looked_at, place};
 pub(super) use pods::Called;
+pub(crate) use policy::CONNECT_TIMEOUT;
 pub(crate) use workload::{identity, mtls_at};
 
 /// The resource of this name in a dialect; `None` where the mesh has nothing of that name. `client`: the namespace whose clients it is for, where that has

@@ -129,6 +129,7 @@ async fn put(
         dry_run: false,
         client: namespace(writer),
         sequence: number + 1,
+        ..Default::default()
     };
     let started = Instant::now();
     loop {

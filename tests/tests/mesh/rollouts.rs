@@ -307,6 +307,7 @@ async fn a_rollout_that_was_left_is_seen_and_is_finished_or_aborted_by_hand() ->
             share: 50,
             client,
             sequence: 1,
+            ..Default::default()
         };
         let stage = cluster.any().await?.stage(request).await?;
         Ok::<_, anyhow::Error>(stage.into_inner())

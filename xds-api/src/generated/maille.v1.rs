@@ -54,6 +54,10 @@ pub struct ApplyRequest {
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
+    /// The namespace of objects that specify none. Objects of other namespaces are rejected. Empty:
+    /// `default`, and nothing is rejected. Needs Validate.
+    #[prost(string, tag = "5")]
+    pub namespace: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ApplyRequest {
     const NAME: &'static str = "ApplyRequest";
@@ -262,6 +266,10 @@ pub struct Object {
     /// How many of them, the last ones, are shown only where everything is. `warnings`, which every kind has, is the last of all.
     #[prost(uint32, tag = "9")]
     pub wide_columns: u32,
+    /// The object is not stored: it is a workload that only its sidecar or pod declares, or the default
+    /// MeshSettings. A request for `all` omits such objects.
+    #[prost(bool, tag = "10")]
+    pub implicit: bool,
 }
 impl ::prost::Name for Object {
     const NAME: &'static str = "Object";
@@ -282,13 +290,23 @@ pub struct DeleteRequest {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// … or documents whose objects are to go.
+    /// … or documents whose objects are to go, with `namespace` as in `ApplyRequest` …
     #[prost(message, repeated, tag = "4")]
     pub documents: ::prost::alloc::vec::Vec<Document>,
     #[prost(string, tag = "5")]
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
+    /// … or several references. Needs Validate.
+    #[prost(message, repeated, tag = "7")]
+    pub objects: ::prost::alloc::vec::Vec<ObjectReference>,
+    /// Reports what would be deleted, without writing. Needs Validate: an older controller ignores
+    /// this field, and deletes.
+    #[prost(bool, tag = "8")]
+    pub dry_run: bool,
+    /// Skips objects that do not exist. Needs Validate.
+    #[prost(bool, tag = "9")]
+    pub ignore_not_found: bool,
 }
 impl ::prost::Name for DeleteRequest {
     const NAME: &'static str = "DeleteRequest";
@@ -298,6 +316,26 @@ impl ::prost::Name for DeleteRequest {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.DeleteRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObjectReference {
+    /// As in `GetRequest`, but not `all`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ObjectReference {
+    const NAME: &'static str = "ObjectReference";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ObjectReference".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ObjectReference".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -318,9 +356,146 @@ impl ::prost::Name for DeleteResponse {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ValidateRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub documents: ::prost::alloc::vec::Vec<Document>,
+    /// As in `ApplyRequest`.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ValidateRequest {
+    const NAME: &'static str = "ValidateRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ValidateRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ValidateRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ValidateResponse {
+    /// The mesh index of the stored objects.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub results: ::prost::alloc::vec::Vec<ObjectResult>,
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ValidateResponse {
+    const NAME: &'static str = "ValidateResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ValidateResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ValidateResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainRequest {
+    /// As in `GetRequest`, but not `all`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ExplainRequest {
+    const NAME: &'static str = "ExplainRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExplainRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExplainRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExplainResponse {
+    #[prost(string, tag = "1")]
+    pub api_version: ::prost::alloc::string::String,
+    /// The whole object, named after its kind.
+    #[prost(message, optional, tag = "2")]
+    pub schema: ::core::option::Option<FieldSchema>,
+}
+impl ::prost::Name for ExplainResponse {
+    const NAME: &'static str = "ExplainResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExplainResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExplainResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FieldSchema {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// For display, such as `duration` or `list of object`.
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub required: bool,
+    /// What applies if the field is absent, for display.
+    #[prost(string, tag = "4")]
+    pub default: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub description: ::prost::alloc::string::String,
+    /// The fields of an object, or of the items of a list.
+    #[prost(message, repeated, tag = "6")]
+    pub fields: ::prost::alloc::vec::Vec<FieldSchema>,
+}
+impl ::prost::Name for FieldSchema {
+    const NAME: &'static str = "FieldSchema";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FieldSchema".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FieldSchema".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitChangeRequest {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    /// A controller caps it at 30 s. 0: respond at once.
+    #[prost(uint32, tag = "2")]
+    pub limit_millis: u32,
+}
+impl ::prost::Name for AwaitChangeRequest {
+    const NAME: &'static str = "AwaitChangeRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AwaitChangeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AwaitChangeRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitChangeResponse {
+    /// The current mesh index.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+}
+impl ::prost::Name for AwaitChangeResponse {
+    const NAME: &'static str = "AwaitChangeResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AwaitChangeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AwaitChangeResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PreviewRequest {
     #[prost(message, repeated, tag = "1")]
     pub documents: ::prost::alloc::vec::Vec<Document>,
+    /// As in `ApplyRequest`.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
 }
 impl ::prost::Name for PreviewRequest {
     const NAME: &'static str = "PreviewRequest";
@@ -449,6 +624,9 @@ pub struct StageRequest {
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
+    /// As in `ApplyRequest`.
+    #[prost(string, tag = "5")]
+    pub namespace: ::prost::alloc::string::String,
 }
 impl ::prost::Name for StageRequest {
     const NAME: &'static str = "StageRequest";
@@ -1884,6 +2062,77 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Delete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Parses documents and compares their objects with the stored ones. Writes nothing, and does not
+        /// check references between objects. A request without documents succeeds, so it also tests
+        /// whether a controller knows the request fields that are marked "needs Validate".
+        pub async fn validate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ValidateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ValidateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/maille.v1.Admin/Validate");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Validate"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Describes the fields of a kind.
+        pub async fn explain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/maille.v1.Admin/Explain");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Explain"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Waits until the mesh index exceeds a given one, or a time limit. Needs contact with a quorum.
+        pub async fn await_change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitChangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/AwaitChange",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "AwaitChange"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Which clients an apply would send what. Writes nothing.
         pub async fn preview(
             &mut self,
@@ -2381,6 +2630,29 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
+        /// Parses documents and compares their objects with the stored ones. Writes nothing, and does not
+        /// check references between objects. A request without documents succeeds, so it also tests
+        /// whether a controller knows the request fields that are marked "needs Validate".
+        async fn validate(
+            &self,
+            request: tonic::Request<super::ValidateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ValidateResponse>,
+            tonic::Status,
+        >;
+        /// Describes the fields of a kind.
+        async fn explain(
+            &self,
+            request: tonic::Request<super::ExplainRequest>,
+        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
+        /// Waits until the mesh index exceeds a given one, or a time limit. Needs contact with a quorum.
+        async fn await_change(
+            &self,
+            request: tonic::Request<super::AwaitChangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitChangeResponse>,
+            tonic::Status,
+        >;
         /// Which clients an apply would send what. Writes nothing.
         async fn preview(
             &self,
@@ -2719,6 +2991,135 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/Validate" => {
+                    #[allow(non_camel_case_types)]
+                    struct ValidateSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ValidateRequest>
+                    for ValidateSvc<T> {
+                        type Response = super::ValidateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ValidateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::validate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ValidateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/Explain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExplainSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ExplainRequest>
+                    for ExplainSvc<T> {
+                        type Response = super::ExplainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExplainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::explain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExplainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/AwaitChange" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitChangeSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::AwaitChangeRequest>
+                    for AwaitChangeSvc<T> {
+                        type Response = super::AwaitChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitChangeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::await_change(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitChangeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

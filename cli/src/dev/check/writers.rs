@@ -126,6 +126,7 @@ async fn write(cluster: Cluster, prefix: String, record: Rc<Record>) {
             dry_run: false,
             client: cluster.writer().to_string(),
             sequence,
+            ..Default::default()
         };
         loop {
             let begun = Instant::now();

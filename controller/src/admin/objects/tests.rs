@@ -64,6 +64,7 @@ impl Bench {
             dry_run,
             client: client.to_owned(),
             sequence,
+            ..Default::default()
         };
         self.objects.apply(&self.author, request).await
     }

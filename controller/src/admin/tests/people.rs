@@ -77,8 +77,14 @@ async fn whoever_has_no_right_is_refused_at_every_call_and_told_the_missing_one(
     };
     let preview = || PreviewRequest {
         documents: service_in("shop"),
+        ..Default::default()
+    };
+    let validate = || xds_api::maille::v1::ValidateRequest {
+        documents: service_in("shop"),
+        ..Default::default()
     };
     check! {
+        validate(validate()) "get services.maille.dev in the namespace shop";
         get(services()) "get services.maille.dev in the namespace shop";
         preview(preview()) "create services.maille.dev in the namespace shop";
         stage(stage()) "create services.maille.dev in the namespace shop";
@@ -123,7 +129,7 @@ async fn who_may_look_at_one_namespace_sees_that_one_and_writes_nothing() {
     ]);
     let site = site_with(Some(Arc::new(SHOP))).await;
     for namespace in ["shop", "bank"] {
-        let plan = documents::puts(&service_in(namespace)).unwrap();
+        let plan = documents::puts(&service_in(namespace), "").unwrap();
         site.alone.apply(&Proposal {
             author: "test".to_owned(),
             client: String::new(),
@@ -144,7 +150,7 @@ async fn who_may_look_at_one_namespace_sees_that_one_and_writes_nothing() {
         let refused = plan.check(&author).await.unwrap_err();
         assert!(refused.message().contains(words), "{refused}");
     };
-    let put = |namespace: &str| documents::puts(&service_in(namespace)).unwrap();
+    let put = |namespace: &str| documents::puts(&service_in(namespace), "").unwrap();
     check(put("shop"), "may not create services.maille.dev").await;
     check(put("bank"), "may not update services.maille.dev").await;
     let gone = DeleteRequest {

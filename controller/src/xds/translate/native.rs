@@ -14,6 +14,8 @@ mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use host::DEFAULT_TTL_SECONDS;
+
 use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;

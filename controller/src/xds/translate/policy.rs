@@ -6,7 +6,7 @@ use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePort;
 
 /// For a connect and the handshake, where nothing else is said: far above any sane round trip, well below a client's own patience.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What holds for one port.
 #[derive(Debug, Default)]

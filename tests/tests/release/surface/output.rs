@@ -158,6 +158,7 @@ async fn start_rollout(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
         share: 50,
         client: maille_tests::cluster::writer(),
         sequence: 1,
+        ..Default::default()
     };
     cluster.any().await?.stage(request).await?;
     Ok(())

@@ -14,7 +14,7 @@ use crate::model::{Mesh, Name};
 use crate::xds::names::ListenerName;
 
 /// How long a resolver may keep an answer where the settings say nothing.
-const DEFAULT_TTL_SECONDS: u32 = 5;
+pub(crate) const DEFAULT_TTL_SECONDS: u32 = 5;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<Translated> {
     let spec = &mesh.services().get(service)?.object.spec;

@@ -1,0 +1,88 @@
+//! Objects that are in effect without being stored: workloads that only a sidecar or a pod
+//! declares, and the default `MeshSettings`.
+
+use std::sync::Arc;
+
+use serde_json::json;
+
+use crate::model::kinds::{Metadata, Object, WorkloadSpec};
+use crate::model::mesh::{Stored, settings_name};
+use crate::model::{InstanceEntry, Kind, Mesh, Name};
+
+use super::settings;
+
+/// An object as it would be stored.
+pub(super) struct ImplicitObject {
+    pub(super) name: Name,
+    json: Arc<str>,
+    changed_at: u64,
+    /// Empty, because nobody wrote the object.
+    author: Arc<str>,
+}
+
+impl ImplicitObject {
+    pub(super) fn as_stored(&self) -> Stored<'_> {
+        Stored {
+            json: &self.json,
+            changed_at: self.changed_at,
+            author: &self.author,
+        }
+    }
+}
+
+/// Lists the implicit objects of a kind whose names are `wanted`.
+pub(super) fn list(mesh: &Mesh, kind: Kind, wanted: impl Fn(&Name) -> bool) -> Vec<ImplicitObject> {
+    match kind {
+        Kind::Workload => mesh
+            .instances()
+            .iter()
+            .filter(|(name, _)| wanted(name) && !mesh.workloads().contains_key(*name))
+            .map(|(name, entry)| workload(name, entry))
+            .collect(),
+        Kind::MeshSettings if mesh.settings().is_none() && wanted(&settings_name()) => {
+            vec![default_settings()]
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn workload(name: &Name, entry: &InstanceEntry) -> ImplicitObject {
+    let object = Object {
+        metadata: Metadata {
+            name: name.name.clone(),
+            namespace: name.namespace.clone(),
+            labels: entry.instance.labels.clone(),
+            ..Metadata::default()
+        },
+        // Addresses appear only in the status. In the spec, they would turn the workload into a
+        // plaintext endpoint if this object were applied and its sidecar stopped.
+        spec: WorkloadSpec::default(),
+    };
+    ImplicitObject {
+        name: name.clone(),
+        json: object.to_json().into(),
+        changed_at: entry.changed_at,
+        author: Arc::default(),
+    }
+}
+
+fn default_settings() -> ImplicitObject {
+    let (kind, name) = (Kind::MeshSettings, settings_name());
+    let effective = settings::effective(&Default::default());
+    let object = json!({
+        "apiVersion": kind.api_version(),
+        "kind": kind.name(),
+        "metadata": {"name": name.name, "namespace": name.namespace},
+        // A starting point for editing: the two settings that most meshes change.
+        "spec": {
+            "mtls": effective["mtls"],
+            "defaultAuthorization": effective["defaultAuthorization"],
+        },
+    });
+    ImplicitObject {
+        name,
+        json: object.to_string().into(),
+        changed_at: 0,
+        author: Arc::default(),
+    }
+}

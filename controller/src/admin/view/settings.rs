@@ -1,0 +1,44 @@
+//! `MeshSettings` as `maille get` shows them.
+
+use serde_json::{Value, json};
+
+use super::Shown;
+use crate::model::kinds::{Duration, MeshSettingsSpec};
+use crate::model::{Mesh, vip};
+use crate::xds;
+
+pub(super) fn shown(mesh: &Mesh) -> Shown {
+    let defaults = MeshSettingsSpec::default();
+    let spec = mesh
+        .settings()
+        .map_or(&defaults, |entry| &entry.object.spec);
+    let (v4, v6) = vip::ranges(&spec.vip_range);
+    let effective = effective(spec);
+    Shown {
+        cells: vec![
+            ("mtls", format!("{:?}", spec.mtls.mode)),
+            ("overrides", spec.mtls.overrides.len().to_string()),
+            ("authorization", format!("{:?}", spec.default_authorization)),
+            ("virtual ips", format!("{v4} {v6}")),
+        ],
+        wide: Vec::new(),
+        status: json!({ "vipRange": effective["vipRange"], "effective": effective }),
+    }
+}
+
+/// Fills in the defaults, which the stored form omits. `identity.leafLifetime` is not filled in,
+/// because its default is in each controller's configuration.
+pub(super) fn effective(spec: &MeshSettingsSpec) -> Value {
+    let (v4, v6) = vip::ranges(&spec.vip_range);
+    let default_ttl = Duration::from_secs(xds::DEFAULT_TTL_SECONDS.into());
+    let connect_timeout = spec.defaults.connect_timeout;
+    let mut all = json!(spec);
+    all["mtls"]["mode"] = json!(spec.mtls.mode);
+    all["defaultAuthorization"] = json!(spec.default_authorization);
+    all["vipRange"] = json!({ "v4": v4.to_string(), "v6": v6.to_string() });
+    all["defaults"]["balancer"] = json!(spec.defaults.balancer.clone().unwrap_or_default());
+    all["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));
+    all["dns"]["ttl"] = json!(spec.dns.ttl.unwrap_or(default_ttl));
+    all["accessLog"]["format"] = json!(spec.access_log.format);
+    all
+}
