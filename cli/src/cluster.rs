@@ -2,12 +2,13 @@
 
 mod connect;
 mod credentials;
+mod failover;
 mod person;
 mod pods;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -26,10 +27,14 @@ use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{QUIET, aloud, say};
 
 pub use credentials::{Credentials, RENEWAL};
+pub use failover::is_connection_lost;
+use failover::{Attempt, HEAD_START};
 
 /// A client of the admin API at one controller.
 pub type Client = AdminClient<Channel>;
 
+/// The longest wait of one `AwaitChange` request; controllers allow 30 s.
+const LONG_POLL: Duration = Duration::from_secs(10);
 /// Longer than an election; after that a follower's view is better than none.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
 /// The first pause after every controller has been tried in vain; it doubles up to `PAUSE_MAX`.
@@ -54,6 +59,8 @@ pub enum Endpoint {
 #[derive(Clone, Debug)]
 pub struct Cluster {
     endpoints: Vec<Endpoint>,
+    /// The index of the endpoint that responded last.
+    preferred: Arc<AtomicUsize>,
     patience: Duration,
     writer: String,
     /// Whether the user knows that there is no answer yet, or nobody is to be told.
@@ -124,6 +131,7 @@ impl Cluster {
         rand::rng().fill_bytes(&mut id);
         Cluster {
             endpoints,
+            preferred: Arc::default(),
             patience,
             writer: format!("maille-{}", hex::encode(id)),
             is_told: Arc::new(AtomicBool::new(true)),
@@ -136,6 +144,7 @@ impl Cluster {
             .iter()
             .map(|endpoint| Cluster {
                 endpoints: vec![endpoint.clone()],
+                preferred: Arc::default(),
                 ..self.clone()
             })
             .collect()
@@ -159,11 +168,12 @@ impl Cluster {
         &self.writer
     }
 
-    /// Makes a call that may be repeated: a read, or a write that carries `(client, sequence)`.
-    /// Every controller is tried, again and again, until one answers or the time is up.
+    /// Sends a request that may be repeated: a read, or a write that carries `(client, sequence)`
+    /// and is therefore applied only once. Tries the controllers in turn until one responds or the
+    /// timeout expires, starting with the one that responded last.
     ///
     /// # Errors
-    /// What the last controller said, as a status.
+    /// The status of the last attempt.
     pub async fn call<T>(
         &self,
         ask: impl AsyncFn(Client) -> Result<T, Status>,
@@ -171,12 +181,27 @@ impl Cluster {
         let begin = Instant::now();
         let deadline = begin + self.patience;
         let mut pause = PAUSE_MIN;
+        let mut head_start = HEAD_START;
+        let mut at = self.preferred.load(Ordering::Relaxed);
         let mut last = Status::unavailable("no controller was contacted");
         loop {
-            for endpoint in &self.endpoints {
-                match self.once(endpoint, deadline, &ask).await {
-                    Err(status) if retriable(&status) => last = status,
-                    answer => return answer,
+            for _ in &self.endpoints {
+                match self.attempt(at, head_start, deadline, &ask).await {
+                    Attempt::Finished(Err(status)) if is_retriable(&status) => {
+                        last = status;
+                        at = (at + 1) % self.endpoints.len();
+                    }
+                    Attempt::Finished(response) => {
+                        self.preferred.store(at, Ordering::Relaxed);
+                        return response;
+                    }
+                    Attempt::Abandoned(healthy) => {
+                        let stalled = &self.endpoints[at];
+                        last = Status::unavailable(format!("{stalled} does not respond"));
+                        at = healthy;
+                        // If the request itself overloads a controller, it must finish somewhere.
+                        head_start *= 2;
+                    }
                 }
                 if let Some(remark) = self.remark(begin.elapsed(), &last) {
                     say(&remark);
@@ -188,6 +213,27 @@ impl Cluster {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
+    }
+
+    /// Waits until the mesh index exceeds `index`, but for a few seconds at most, and returns the
+    /// current index.
+    ///
+    /// # Errors
+    /// The status of the last attempt.
+    pub async fn await_change(&self, index: u64) -> Result<u64, Status> {
+        // The other half of the timeout is left for failing over.
+        let limit = LONG_POLL.min(self.patience / 2);
+        let request = api::AwaitChangeRequest {
+            index,
+            limit_millis: u32::try_from(limit.as_millis()).unwrap_or(u32::MAX),
+        };
+        // Waiting is expected here, so it is not reported.
+        let quiet = Cluster {
+            is_told: Arc::new(AtomicBool::new(true)),
+            ..self.clone()
+        };
+        let response = quiet.call(async |mut client| client.await_change(request).await);
+        Ok(response.await?.into_inner().index)
     }
 
     /// What the user is told, once, of a command that goes on trying.
@@ -233,17 +279,28 @@ impl Cluster {
         .await
     }
 
-    /// Makes a call that must not be repeated: another controller is tried only while none has been connected.
+    /// Sends a request that must not be repeated, to a healthy controller if there is one, and
+    /// otherwise to the first that accepts a connection.
     ///
     /// # Errors
-    /// What the controller said, as a status.
+    /// The controller's status. See [`is_connection_lost`] for the case that there is none.
     pub async fn call_once<T>(
         &self,
         ask: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + self.patience;
+        let mut order: Vec<usize> = (0..self.endpoints.len()).collect();
+        if order.len() > 1 {
+            order.rotate_left(self.preferred.load(Ordering::Relaxed));
+            let limit = LEADER_PATIENCE.min(self.patience / 2);
+            let healthy = self.first_healthy(order.clone(), deadline);
+            if let Ok(healthy) = tokio::time::timeout(limit, healthy).await {
+                order.sort_by_key(|at| *at != healthy);
+            }
+        }
         let mut last = Status::unavailable("no controller was contacted");
-        for endpoint in &self.endpoints {
+        for at in order {
+            let endpoint = &self.endpoints[at];
             match endpoint.connect(deadline).await {
                 Ok(client) => return within(deadline, endpoint, ask(client)).await,
                 Err(status) => last = status,
@@ -266,16 +323,6 @@ impl Cluster {
             within(deadline, endpoint, asking).await
         };
         futures_util::future::join_all(self.endpoints.iter().map(one)).await
-    }
-
-    async fn once<T>(
-        &self,
-        endpoint: &Endpoint,
-        deadline: Instant,
-        ask: &impl AsyncFn(Client) -> Result<T, Status>,
-    ) -> Result<T, Status> {
-        let client = endpoint.connect(deadline).await?;
-        within(deadline, endpoint, ask(client)).await
     }
 }
 
@@ -302,7 +349,7 @@ async fn within<T>(
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout_at(deadline, work).await {
-        Ok(answer) => answer,
+        Ok(answer) => answer.map_err(|status| failover::classify(endpoint, status)),
         Err(_) => Err(Status::deadline_exceeded(format!(
             "timed out waiting for {endpoint}"
         ))),
@@ -324,7 +371,7 @@ fn choice(directory: &Path, context: &str) -> String {
     )
 }
 
-fn retriable(status: &Status) -> bool {
+fn is_retriable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::Aborted | Code::Cancelled

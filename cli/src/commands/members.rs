@@ -1,10 +1,11 @@
 //! `maille members`: the controllers of the cluster.
 
 use serde::Serialize;
+use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::{Members, MembersAction};
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster, is_connection_lost};
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, yes_no};
 
@@ -93,15 +94,40 @@ fn member(member: api::Member) -> Member {
     }
 }
 
+/// Converts the status of a change, and says so if the change may have taken effect regardless.
+fn uncertain(doing: &str, status: &Status) -> Failure {
+    let failure = Failure::from_status(doing, status, &[]);
+    if is_connection_lost(status) || status.code() == Code::DeadlineExceeded {
+        failure.next("the change may have taken effect; check `maille members` before repeating it")
+    } else {
+        failure
+    }
+}
+
 async fn remove(member: &str, cluster: &Cluster, printer: Printer) -> Outcome {
-    let request = api::RemoveMemberRequest {
-        member: member.to_string(),
+    let send = async |mut client: Client, member: String| {
+        let request = api::RemoveMemberRequest { member };
+        Ok(client.remove_member(request).await?.into_inner())
     };
-    let answer = cluster
-        .call_once(async |mut client| Ok(client.remove_member(request.clone()).await?.into_inner()))
-        .await;
-    let answer = answer
-        .map_err(|status| Failure::from_status(&format!("cannot remove {member}"), &status, &[]))?;
+    let failed = |status| uncertain(&format!("cannot remove {member}"), &status);
+    let members = cluster.members().await.map_err(failed)?.members;
+    let is_meant = |one: &&api::Member| one.name == member || one.id.to_string() == member;
+    let id = members.iter().find(is_meant).map(|one| one.id);
+    let first = cluster.call_once(async |client| send(client, member.to_owned()).await);
+    let answer = match (first.await, id) {
+        // Repeating by ID is safe: a name could belong to a new member by now, but an ID cannot.
+        (Err(status), Some(id)) if is_connection_lost(&status) => {
+            let second = cluster.call(async |client| send(client, id.to_string()).await);
+            match second.await {
+                Err(status) if status.code() == Code::NotFound => {
+                    Ok(api::RemoveMemberResponse { id })
+                }
+                second => second,
+            }
+        }
+        (first, _) => first,
+    };
+    let answer = answer.map_err(failed)?;
     let next = "stop its process; its data directory cannot be reused";
     printer.text(&Removed { removed: answer.id }, || {
         format!("removed {member} (id {}): {next}\n", answer.id)
@@ -112,16 +138,14 @@ async fn transfer(member: &str, cluster: &Cluster, printer: Printer) -> Outcome 
     let request = api::TransferLeadershipRequest {
         member: member.to_string(),
     };
-    let answer = cluster
-        .call_once(async |mut client| {
-            Ok(client
-                .transfer_leadership(request.clone())
-                .await?
-                .into_inner())
-        })
-        .await;
-    let answer = answer
-        .map_err(|status| Failure::from_status("cannot transfer leadership", &status, &[]))?;
+    let send = async |mut client: Client| client.transfer_leadership(request.clone()).await;
+    let mut answer = cluster.call_once(&send).await;
+    // Without a named member, a second transfer could move the leadership back.
+    if answer.as_ref().is_err_and(is_connection_lost) && !member.is_empty() {
+        answer = cluster.call(&send).await;
+    }
+    let answer = answer.map_err(|status| uncertain("cannot transfer leadership", &status))?;
+    let answer = answer.into_inner();
     let leader = answer.leader;
     printer.text(
         &Transferred {

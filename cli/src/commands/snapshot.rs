@@ -64,7 +64,7 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
         return Err(Failure::new(Exit::Refused, message)
             .next("choose a new file name; snapshots are never overwritten"));
     }
-    let answer = cluster.call_once(async |mut client| {
+    let answer = cluster.call(async |mut client| {
         let mut stream = client
             .save_snapshot(api::SaveSnapshotRequest {})
             .await?
