@@ -89,6 +89,12 @@ pub enum Command {
     /// Install maille-init as a chained CNI plugin on this node, and reinstall it whenever the CNI
     /// configuration changes.
     Cni(Cni),
+    /// Write the man pages to a directory.
+    #[command(hide = true)]
+    Man {
+        /// The directory, which must exist.
+        directory: PathBuf,
+    },
 }
 
 /// `maille-init cni`

@@ -5,15 +5,18 @@ use std::{
     fmt::Display,
     io::{self, Write},
     net::{Ipv4Addr, SocketAddr},
+    path::Path,
     process::ExitCode,
     time::Duration,
 };
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use maille_init::{
     apply,
     args::{Command, CommandLine},
-    cni, ready,
+    cni,
+    failure::Failure,
+    ready,
 };
 
 /// How often it is said why the proxy is not ready.
@@ -31,6 +34,7 @@ fn main() -> ExitCode {
     let tell = |text: &str| say(io::stderr(), format!("maille-init: {text}\n"));
     let done = match &line.command {
         Some(Command::Cni(node)) => cni::node::run(node, tell),
+        Some(Command::Man { directory }) => write_man_pages(directory),
         None => apply::run(&line.args),
     };
     match done {
@@ -50,6 +54,14 @@ fn main() -> ExitCode {
             ExitCode::from(failure.exit_code())
         }
     }
+}
+
+fn write_man_pages(directory: &Path) -> Result<apply::Outcome, Failure> {
+    clap_mangen::generate_to(CommandLine::command(), directory).map_err(|source| Failure::Io {
+        what: format!("cannot write the man pages to {}", directory.display()),
+        source,
+    })?;
+    Ok(apply::Outcome::default())
 }
 
 /// The exit code holds where nobody reads: `print!` and `eprintln!` would panic.

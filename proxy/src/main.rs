@@ -1,8 +1,8 @@
 //! `maille-proxy`: the sidecar, and the agent beside an Envoy or a gRPC program.
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use maille_proxy::app::{self, Registered};
-use maille_proxy::config::{self, Hosted, InvalidConfig};
+use maille_proxy::config::{Hosted, InvalidConfig};
 use maille_proxy::net::Kept;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use xds_api::stderr;
+use xds_api::{duration, stderr};
 
 /// The system's allocator keeps what thousands of connections have left behind; this one gives it back within seconds. Its
 /// settings stand in `.cargo/config.toml`.
@@ -58,8 +58,8 @@ enum Command {
     /// callers can reach it. On timeout, prints what the sidecar is still waiting for and
     /// exits with code 1.
     Await {
-        /// How long to wait, for example 500ms, 5s or 2m.
-        #[arg(long, value_name = "TIME", default_value = "2m", value_parser = config::duration)]
+        /// How long to wait, such as 500ms, 1.5s or 1m30s.
+        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
         timeout: Duration,
         /// Address of the sidecar's /ready endpoint.
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:4791")]
@@ -67,6 +67,12 @@ enum Command {
     },
     /// Print the version.
     Version,
+    /// Write the man pages to a directory.
+    #[command(hide = true)]
+    Man {
+        /// The directory, which must exist.
+        directory: PathBuf,
+    },
 }
 
 /// The source of the configuration.
@@ -131,6 +137,10 @@ fn main() -> ExitCode {
             }
             Err(late) => failed(late.into()),
         },
+        Command::Man { directory } => {
+            let written = clap_mangen::generate_to(Arguments::command(), directory);
+            written.map_or_else(|error| failed(error.into()), |()| ExitCode::SUCCESS)
+        }
         Command::Version => {
             let version = concat!("maille-proxy ", env!("CARGO_PKG_VERSION"), "\n");
             say(io::stdout(), version);

@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// Maille's control plane: a Raft cluster that stores the mesh configuration, issues certificates from an encrypted CA key, and serves xDS
 #[derive(Debug, Parser)]
-#[command(name = "maille-controller", version, after_help = super::EXIT_CODES, disable_help_subcommand = true)]
+#[command(name = "maille-controller", version, after_help = super::EXIT_CODES)]
 pub(super) struct Arguments {
     #[command(subcommand)]
     pub(super) command: Command,
@@ -56,6 +56,12 @@ pub(super) enum Command {
     CheckConfig(WithConfig),
     /// Print the version
     Version,
+    /// Write the man pages to a directory
+    #[command(hide = true)]
+    Man {
+        /// The directory, which must exist
+        directory: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]

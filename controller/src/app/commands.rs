@@ -3,9 +3,10 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use clap::CommandFactory;
 use tracing::info;
 
-use super::arguments::{self, Command, RoleName, SnapshotCommand};
+use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
 use super::signals::Signals;
 use super::{Engine, Failure};
 use super::{controller, inspect, recover, restore, workloads};
@@ -33,6 +34,9 @@ pub(super) fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Inject(arguments) => workloads::inject(&arguments),
         Command::Uninject => workloads::uninject(),
         Command::CheckConfig(arguments) => print(&Config::load(&arguments.config)?.to_yaml()),
+        Command::Man { directory } => {
+            clap_mangen::generate_to(Arguments::command(), directory).map_err(Failure::ManPages)
+        }
         Command::Version => print(&format!(
             "maille-controller {}\n",
             env!("CARGO_PKG_VERSION")

@@ -26,6 +26,9 @@ pub enum Failure {
     /// The configuration is wrong.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The man pages cannot be written.
+    #[error("cannot write the man pages")]
+    ManPages(#[source] io::Error),
     /// The log cannot be set up.
     #[error("cannot set up logging")]
     Log(#[from] crate::telemetry::LogError),
@@ -148,6 +151,7 @@ impl Failure {
             | Self::Refused { .. }
             | Self::Read { .. } => 3,
             Self::Vital(_) => 4,
+            Self::ManPages(_) => 1,
             Self::Start { .. } | Self::Signals(_) | Self::Runtime(_) | Self::Output(_) => 1,
         })
     }
