@@ -1,26 +1,34 @@
 //! The command line. Every flag's help is its manual.
 
 pub mod dev;
+mod duration;
 pub mod envoy;
 pub mod grpc;
 pub mod habits;
 pub mod inject;
 pub mod install;
+pub mod line;
 pub mod objects;
 pub mod operate;
+pub mod selection;
+pub mod selector;
 pub mod stat;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
 use crate::failure::EXIT_CODES;
-use crate::printer::Format;
+use crate::printer::{Format, FormatParser};
+
+/// The position in the help of the flags that all commands share.
+const AFTER_OWN_FLAGS: usize = 100;
 
 /// A service mesh: mutual TLS, load balancing, policy and metrics, without changes to your
 /// applications.
 #[derive(Debug, Parser)]
-#[command(name = "maille", version, max_term_width = 120, after_help = EXIT_CODES, propagate_version = true, disable_help_subcommand = true)]
+#[command(name = "maille", version, max_term_width = 120, after_help = EXIT_CODES, propagate_version = true)]
 pub struct Arguments {
     #[command(flatten)]
     pub global: Global,
@@ -35,12 +43,19 @@ pub struct Global {
     #[arg(
         short,
         long,
-        value_enum,
-        default_value_t,
+        value_parser = FormatParser,
+        default_value = "table",
         global = true,
-        value_name = "FORMAT"
+        value_name = "FORMAT",
+        display_order = AFTER_OWN_FLAGS
     )]
     pub output: Format,
+    /// Print tables without the line of column titles.
+    #[arg(long, global = true, display_order = AFTER_OWN_FLAGS)]
+    pub no_headers: bool,
+    /// The namespace, for commands that work in one.
+    #[arg(short, long, global = true, value_name = "NAME", display_order = AFTER_OWN_FLAGS)]
+    pub namespace: Option<String>,
     #[command(flatten)]
     pub reach: Reach,
     #[command(flatten)]
@@ -63,10 +78,10 @@ pub struct Reach {
     /// Kubernetes, the name of a controller pod. Repeat to try several endpoints.
     #[arg(long, global = true, value_name = "HOST:PORT|POD")]
     pub endpoint: Vec<String>,
-    /// How long to retry, in seconds. Every controller is tried. A retried write is applied only
-    /// once.
-    #[arg(long, default_value_t = 15, global = true, value_name = "SECONDS")]
-    pub timeout: u32,
+    /// How long to retry, such as 1.5s or 1m30s. Every controller is tried. A retried write is
+    /// applied only once [default: 15s]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::or_seconds)]
+    pub timeout: Option<Duration>,
 }
 
 impl Reach {
@@ -165,14 +180,22 @@ pub enum Command {
     Apply(objects::Apply),
     /// Preview the configuration that an apply would send to each proxy.
     Diff(objects::Diff),
-    /// Show, finish or abort the staged rollout that is in progress.
+    /// Show, wait for, finish or abort the staged rollout that is in progress.
     Rollout(objects::Rollout),
     /// List objects.
     ///
     /// `-o wide` also shows whether all proxies have acknowledged each object's last change, and
     /// warns where a connected client behaves differently from what the object specifies.
     Get(objects::Get),
-    /// Delete objects.
+    /// Show objects in detail, with their status and whether all proxies have acknowledged them.
+    ///
+    /// A name that matches no object selects the objects whose names start with it.
+    Describe(objects::Describe),
+    /// Show the documentation of a kind or of one of its fields.
+    ///
+    /// Example: `maille explain trafficpolicy.spec.retries`
+    Explain(objects::Explain),
+    /// Delete objects, atomically.
     Delete(objects::Delete),
     /// Manage the one-time join tokens for workloads and controllers.
     Token(operate::Token),
@@ -204,6 +227,12 @@ pub enum Command {
     Completions(operate::Completions),
     /// Show the versions of the CLI and the controllers.
     Version(operate::Version),
+    /// Write the man pages to a directory.
+    #[command(hide = true)]
+    Man {
+        /// The directory, which must exist.
+        directory: PathBuf,
+    },
     #[command(hide = true)]
     DevApp(dev::DevApp),
     #[command(hide = true)]
@@ -216,11 +245,15 @@ impl Command {
         matches!(self, Command::Check(args) if args.proxy)
     }
 
-    /// The namespace that it is about, where the user may leave that out; it is empty then.
+    /// Returns the command's namespace, if an empty one stands for the user's default namespace.
+    /// That default does not apply to files, whose objects may be in any namespace.
     pub fn namespace(&mut self) -> Option<&mut String> {
         match self {
-            Command::Delete(args) => Some(&mut args.namespace),
-            Command::Get(args) => Some(&mut args.scope.namespace),
+            Command::Delete(args) if args.selection.files.is_empty() => Some(&mut args.namespace),
+            Command::Describe(objects::Describe { selection, scope })
+            | Command::Get(objects::Get {
+                selection, scope, ..
+            }) if selection.files.is_empty() => Some(&mut scope.namespace),
             Command::Proxy(args) => Some(&mut args.namespace),
             Command::Routes(args) => Some(&mut args.scope.namespace),
             Command::Stat(args) => Some(&mut args.scope.namespace),
@@ -253,22 +286,11 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_and_a_name_may_be_one_word() {
-        for line in ["maille get svc/web", "maille get svc web"] {
-            let read = Arguments::try_parse_from(line.split(' '));
-            let Ok(Command::Get(args)) = read.map(|read| read.command) else {
-                panic!("{line} is not read");
-            };
-            assert_eq!(args.subject(), ("svc", "web"), "{line}");
-        }
-    }
-
-    #[test]
     fn a_time_that_no_clock_can_add_is_refused() {
         for (line, is_taken) in [
             ("maille status --timeout 4294967295", true),
             ("maille status --timeout 18446744073709551615", false),
-            ("maille check --wait 4294967295h", true),
+            ("maille check --wait 2562047h", true),
             ("maille check --wait 18446744073709551615s", false),
             ("maille dev --seconds 4294967295", true),
             ("maille dev --seconds 18446744073709551615", false),

@@ -33,6 +33,10 @@ use failover::{Attempt, HEAD_START};
 /// A client of the admin API at one controller.
 pub type Client = AdminClient<Channel>;
 
+/// The default of `--timeout`: enough for several elections.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout for `--timeout 0`: enough for one attempt.
+const ONE_ATTEMPT: Duration = Duration::from_secs(1);
 /// The longest wait of one `AwaitChange` request; controllers allow 30 s.
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// Longer than an election; after that a follower's view is better than none.
@@ -73,7 +77,11 @@ impl Cluster {
     /// # Errors
     /// The admin directory is missing or damaged, or the Kubernetes cluster does not let the user in.
     pub async fn open(reach: &Reach, kubernetes: &ClusterReach) -> Outcome<Cluster> {
-        let patience = Duration::from_secs(reach.timeout.max(1).into());
+        let patience = match reach.timeout {
+            None => DEFAULT_TIMEOUT,
+            Some(Duration::ZERO) => ONE_ATTEMPT,
+            Some(timeout) => timeout,
+        };
         if !reach.socket.is_empty() {
             let sockets = reach.socket.iter().cloned().map(Endpoint::Socket);
             return Ok(Cluster::of_user(sockets.collect(), patience));

@@ -5,19 +5,24 @@ mod ca;
 mod check;
 mod completions;
 mod delete;
+mod describe;
 mod diff;
 mod documents;
 mod envoy;
+mod explain;
 mod get;
 mod grpc;
 mod inject;
 mod install;
+mod man;
+mod manifests;
 mod members;
 mod nearest;
 mod outcome;
 mod pod;
 mod proxies;
 mod proxy;
+mod query;
 mod rollout;
 mod routes;
 mod snapshot;
@@ -41,7 +46,7 @@ use crate::printer::Printer;
 /// # Errors
 /// Whatever the user should know, see [`crate::failure::Failure`].
 pub async fn run(mut arguments: Arguments) -> Outcome {
-    let printer = Printer::new(arguments.global.output);
+    let printer = Printer::new(arguments.global.output).with_headers(!arguments.global.no_headers);
     let kubernetes = &arguments.global.cluster;
     let mut reach = arguments.global.reach.clone();
     if !kubernetes.is_named() {
@@ -83,8 +88,10 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Members(args) => members::run(args, &open().await?, printer).await,
         Command::Apply(args) => apply::run(args, &open().await?, printer).await,
         Command::Diff(args) => diff::run(args, &open().await?, printer).await,
-        Command::Rollout(args) => rollout::run(args, &open().await?, printer).await,
+        Command::Rollout(args) => rollout::run(args, reach.timeout, &open().await?, printer).await,
         Command::Get(args) => get::run(args, &open().await?, printer).await,
+        Command::Describe(args) => describe::run(args, &open().await?, printer).await,
+        Command::Explain(args) => explain::run(args, &open().await?, printer).await,
         Command::Delete(args) => delete::run(args, &open().await?, printer).await,
         Command::Token(args) => token::run(args, &open().await?, printer).await,
         Command::Ca(args) => ca::run(args, &open().await?, printer).await,
@@ -99,6 +106,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Stat(args) => stat::run(args, &open().await?, printer).await,
         Command::Snapshot(args) => snapshot::run(args, open, printer).await,
         Command::Completions(args) => completions::run(args),
+        Command::Man { directory } => man::run(directory),
         Command::Version(args) => version::run(args, open, printer).await,
     }
 }

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches};
-use maille::args::{Arguments, habits};
+use clap::CommandFactory;
+use maille::args::{Arguments, line};
 use maille::failure::{Failure, Outcome};
 use maille::printer::{data, say_failure};
 use maille::{commands, plugin};
@@ -36,9 +36,8 @@ fn run(by_kubectl: bool) -> Outcome {
     if by_kubectl {
         command = command.bin_name("kubectl maille");
     }
-    let read = command.try_get_matches();
-    let read = read.and_then(|matches| Arguments::from_arg_matches(&matches));
-    let mut arguments = read.unwrap_or_else(|error| habits::explained(error).exit());
+    let parsed = line::parse(&command, std::env::args_os());
+    let mut arguments = parsed.unwrap_or_else(|error| error.exit());
     arguments.global.cluster.is_meant = by_kubectl || arguments.command.is_about_pods();
     // One thread: the work of the CLI is waiting. Applications of the demo that need more make their own.
     let runtime = tokio::runtime::Builder::new_current_thread()

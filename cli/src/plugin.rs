@@ -117,7 +117,7 @@ mod tests {
         };
         check("in", &["install", "install-cni", "inject"], NO_FILES);
         check("members tr", &["transfer"], NO_FILES);
-        check("-o js", &["json"], NO_FILES);
+        check("-o js", &["json", "jsonpath="], NO_FILES);
         check("get --output ya", &["yaml"], NO_FILES);
         check("check --pr", &["--pre", "--proxy"], NO_FILES);
         check("completions po", &["powershell"], NO_FILES);

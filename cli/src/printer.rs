@@ -1,36 +1,32 @@
 //! How results reach people and programs: tables, JSON or YAML on standard output; everything else is talk and goes to standard error.
 
+mod format;
+mod jsonpath;
+
 use std::io::Write;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anstream::{AutoStream, stderr, stdout};
-use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
 use crate::failure::{Failure, Outcome};
 
+pub use format::{Format, FormatParser};
+pub use jsonpath::Template;
+
 /// Whoever has waited for so long without a word wonders what for.
 pub const QUIET: Duration = Duration::from_secs(1);
 
-/// The forms of `-o`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
-    /// A human-readable table.
-    #[default]
-    Table,
-    /// A table with additional columns.
-    Wide,
-    /// One JSON value.
-    Json,
-    /// One YAML document.
-    Yaml,
-}
+/// Whether the reader of standard output has closed it.
+static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Where a command puts its results.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     format: Format,
+    headers: bool,
 }
 
 /// A table's rows, and which of its columns only `-o wide` shows.
@@ -78,6 +74,18 @@ impl Rows {
         self.rows.push(cells.into_iter().map(one_line).collect());
     }
 
+    /// Lists the rows as `kind/name`, from the columns with these titles.
+    fn names(&self) -> String {
+        let cell = |row: &[String], title: &str| {
+            let at = self.columns.iter().position(|column| column.title == title);
+            at.and_then(|at| row.get(at)).cloned().unwrap_or_default()
+        };
+        let lines = self.rows.iter();
+        lines
+            .map(|row| format::qualified_name(&cell(row, "kind"), &cell(row, "name")) + "\n")
+            .collect()
+    }
+
     /// The table as text.
     pub fn render(&self, wide: bool) -> String {
         let shown = |index: usize| {
@@ -116,7 +124,26 @@ impl Rows {
 impl Printer {
     /// A printer of this format.
     pub fn new(format: Format) -> Printer {
-        Printer { format }
+        Printer {
+            format,
+            headers: true,
+        }
+    }
+
+    /// Sets whether tables start with a line of column titles.
+    #[must_use]
+    pub fn with_headers(self, headers: bool) -> Printer {
+        Printer { headers, ..self }
+    }
+
+    /// Renders rows as a table, or as names for `-o name`.
+    pub fn table(self, rows: &Rows) -> String {
+        if self.format == Format::Name {
+            return rows.names();
+        }
+        let text = rows.render(self.format == Format::Wide);
+        let lines = text.split_inclusive('\n');
+        lines.skip(usize::from(!self.headers)).collect()
     }
 
     /// The form asked for.
@@ -126,15 +153,18 @@ impl Printer {
 
     /// Whether a program reads the output.
     pub fn for_programs(self) -> bool {
-        matches!(self.format, Format::Json | Format::Yaml)
+        matches!(
+            self.format,
+            Format::Json | Format::Yaml | Format::JsonPath(_)
+        )
     }
 
     /// Prints a result: `value` for programs, `rows` for people.
     pub fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
-        match self.format {
-            Format::Table => data(&rows().render(false)),
-            Format::Wide => data(&rows().render(true)),
-            Format::Json | Format::Yaml => self.value(value),
+        if self.for_programs() {
+            self.value(value)
+        } else {
+            data(&self.table(&rows()))
         }
     }
 
@@ -148,7 +178,14 @@ impl Printer {
     }
 
     fn value<T: Serialize>(self, value: &T) -> Outcome {
-        let text = if self.format == Format::Yaml {
+        let text = if let Format::JsonPath(template) = self.format {
+            let value = serde_json::to_value(value).map_err(|error| error.to_string());
+            let text = value.and_then(|value| template.render(&value));
+            visible(&text.map_err(|error| {
+                Failure::failed(format!("cannot evaluate the JSONPath template: {error}"))
+                    .next("`-o json` shows the value that the template applies to")
+            })?)
+        } else if self.format == Format::Yaml {
             serde_saphyr::to_string(value).map_err(|error| {
                 Failure::failed("cannot write the result as YAML").caused_by(error)
             })?
@@ -163,12 +200,20 @@ impl Printer {
 
 /// Writes data to standard output. A reader that has gone away (`| head`) is no error.
 pub fn data(text: &str) -> Outcome {
-    match stdout().lock().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed("cannot write to standard output").caused_by(error))
+    let mut out = stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => {
+            OUTPUT_CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
         }
-        _ => Ok(()),
+        Err(error) => Err(Failure::failed("cannot write to standard output").caused_by(error)),
     }
+}
+
+/// Returns whether [`data`] has found standard output closed, so that a watch can exit.
+pub fn is_output_closed() -> bool {
+    OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Says something to the person at the terminal. If standard error is gone there is nobody to tell.

@@ -2,8 +2,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+
+use super::duration;
 
 /// `maille dev`
 #[derive(Args, Clone, Debug)]
@@ -27,8 +30,8 @@ pub struct Dev {
     /// Run only the checks whose name contains this text. Can be repeated.
     #[arg(long, requires = "check", value_name = "TEXT")]
     pub only: Vec<String>,
-    /// How long all controllers stay down in the outage check, in seconds.
-    #[arg(long, default_value_t = 30, value_name = "SECONDS")]
+    /// How long all controllers stay down in the outage check.
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration::seconds)]
     pub outage: u32,
     /// How many times to kill the leader when measuring how long writes are unavailable.
     #[arg(long, default_value_t = 10, value_name = "TIMES")]
@@ -49,8 +52,8 @@ pub struct Dev {
     /// Keep the logs and configuration after the demo exits.
     #[arg(long)]
     pub keep: bool,
-    /// Exit after this many seconds. By default, the demo runs until Ctrl-C.
-    #[arg(long, conflicts_with = "check", value_name = "SECONDS")]
+    /// Exit after this long, such as 90s. By default, the demo runs until Ctrl-C.
+    #[arg(long, conflicts_with = "check", value_name = "DURATION", value_parser = duration::seconds)]
     pub seconds: Option<u32>,
 }
 
@@ -101,9 +104,9 @@ pub struct Fetch {
     /// The path.
     #[arg(long)]
     pub path: String,
-    /// How long to retry until the response is 200, in seconds.
-    #[arg(long, default_value_t = 0)]
-    pub limit: u64,
+    /// How long to retry until the response is 200.
+    #[arg(long, default_value = "0s", value_parser = duration::or_seconds)]
+    pub limit: Duration,
 }
 
 /// A program that is to run as another user.

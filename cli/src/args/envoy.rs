@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::duration;
+
 /// `maille envoy`
 #[derive(Args, Debug)]
 pub struct Envoy {
@@ -53,7 +55,7 @@ pub struct Run {
     pub envoy: Option<PathBuf>,
     /// How long connections may drain after a configuration change, a revocation or a shutdown
     /// signal, such as 10s or 2m.
-    #[arg(long, default_value = "10s", value_name = "TIME", value_parser = seconds)]
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = seconds)]
     pub drain_time: Duration,
     /// Number of Envoy worker threads.
     #[arg(long, default_value_t = 1, value_name = "THREADS", value_parser = clap::value_parser!(u32).range(1..))]
@@ -63,19 +65,13 @@ pub struct Run {
     pub arguments: Vec<OsString>,
 }
 
-/// Whole seconds, which is what Envoy takes: `10s`, `2m`, or a number alone.
-fn seconds(text: &str) -> Result<Duration, &'static str> {
-    /// Envoy's own default; longer only keeps what is revoked.
-    const LONGEST: u64 = 600;
-    let (number, unit) = match text.strip_suffix('m') {
-        Some(minutes) => (minutes, 60),
-        None => (text.strip_suffix('s').unwrap_or(text), 1),
-    };
-    let seconds = number.parse::<u64>().ok();
-    let seconds = seconds.and_then(|number| number.checked_mul(unit));
-    match seconds {
-        Some(seconds @ 1..=LONGEST) => Ok(Duration::from_secs(seconds)),
-        _ => Err("must be from 1s to 10m, in whole seconds"),
+/// Parses a drain time. Envoy takes whole seconds.
+fn seconds(text: &str) -> Result<Duration, String> {
+    /// Envoy's own default. A longer time would only keep revoked connections open.
+    const LONGEST: u32 = 600;
+    match duration::seconds(text)? {
+        seconds @ 1..=LONGEST => Ok(Duration::from_secs(seconds.into())),
+        _ => Err("must be from 1s to 10m".to_owned()),
     }
 }
 
@@ -91,9 +87,9 @@ mod tests {
             ("5", Some(5)),
             ("0s", None),
             ("11m", None),
-            ("1.5s", None),
+            ("1.5s", Some(2)),
             ("s", None),
-            ("500ms", None),
+            ("500ms", Some(1)),
         ] {
             let found = seconds(text).ok().map(|found| found.as_secs());
             assert_eq!(found, expected, "{text}");

@@ -21,20 +21,12 @@ const HABITS: &[(&[&str], &str)] = &[
         "`maille stat` shows success rates, request rates and latencies; for dashboards, see docs/guides/monitoring.md",
     ),
     (
-        &["describe"],
-        "`maille get KIND NAME -o yaml` shows the complete object",
-    ),
-    (
         &["diagnostics", "endpoints", "proxy-config", "pc"],
         "`maille proxies --config NAMESPACE/WORKLOAD` shows a proxy's configuration, including endpoints; `maille proxy --pod POD metrics` shows a sidecar's metrics",
     ),
     (
         &["edges"],
         "`maille stat -o wide` shows traffic by client and service",
-    ),
-    (
-        &["help"],
-        "use --help to list the commands, or after a command to see its help",
     ),
     (
         &["identity"],

@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use xds_api::generated::maille::v1 as api;
+
+use super::duration;
+use super::selection::Selection;
 
 /// Which namespace is meant.
 #[derive(Args, Clone, Debug)]
@@ -67,16 +70,48 @@ impl Freshness {
     }
 }
 
-/// `maille apply`
+/// Whether a write is only simulated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum DryRun {
+    /// Write.
+    None,
+    /// Validate each object on its own. Needs only permission to read the objects.
+    Client,
+    /// Run all checks of a real write, including those of references between objects.
+    Server,
+}
+
+/// The files of `apply` and `diff`.
 #[derive(Args, Debug)]
-pub struct Apply {
+pub struct Manifests {
     /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
     /// standard input. Can be repeated.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Validate the objects and show what would change, without writing anything.
-    #[arg(long)]
-    pub dry_run: bool,
+    /// Also read the subdirectories of the directories given with -f.
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// The namespace of objects that specify none, instead of `default`. Objects that specify
+    /// another namespace are rejected.
+    #[arg(
+        short,
+        long,
+        default_value = "",
+        hide_default_value = true,
+        value_name = "NAME"
+    )]
+    pub namespace: String,
+}
+
+/// `maille apply`
+#[derive(Args, Debug)]
+pub struct Apply {
+    #[command(flatten)]
+    pub manifests: Manifests,
+    /// Validate the objects and show what would change, without writing anything. `--dry-run` alone
+    /// is `--dry-run=server`.
+    #[arg(long, value_name = "MODE", value_enum, num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "server")]
+    pub dry_run: DryRun,
     /// Roll out the change in stages, to these percentages of the affected proxies, such as
     /// 10%,50%,100%. The last stage must be 100%. Each stage starts once all proxies of the
     /// previous stage have acknowledged the change. If a proxy rejects the change, or has not
@@ -90,10 +125,8 @@ pub struct Apply {
 /// `maille diff`
 #[derive(Args, Debug)]
 pub struct Diff {
-    /// A file, a directory (its *.yaml, *.yml and *.json files, sorted by name), or `-` for
-    /// standard input. Can be repeated.
-    #[arg(short, long = "filename", required = true, value_name = "FILE")]
-    pub files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub manifests: Manifests,
 }
 
 /// `maille rollout`
@@ -106,6 +139,14 @@ pub struct Rollout {
 /// What is done with the rollout that is under way; without one it is shown.
 #[derive(Subcommand, Debug)]
 pub enum RolloutCommand {
+    /// Wait until the rollout ends. Fails if it is rolled back.
+    ///
+    /// Waits without a limit, unless --timeout is given.
+    Status {
+        /// With `--watch=false`, show the current stage and exit.
+        #[arg(short, long, value_name = "BOOL", action = ArgAction::Set, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true")]
+        watch: bool,
+    },
     /// Roll out the staged change to all proxies.
     Finish(Wait),
     /// Roll back the staged change.
@@ -117,9 +158,9 @@ pub enum RolloutCommand {
 pub struct Wait {
     /// Wait until every connected or registered proxy has acknowledged the change. Fails with the
     /// proxy's error if one rejects the change, or lists the lagging proxies on timeout. A failed
-    /// wait does not undo the change, except with --staged. TIMEOUT is a number followed by s, m or
-    /// h (default 60s).
-    #[arg(long, value_name = "TIMEOUT", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = span)]
+    /// wait does not undo the change, except with --staged. TIMEOUT is a duration such as 30s or
+    /// 1m30s (default 60s), after `=` or a space.
+    #[arg(long, value_name = "TIMEOUT", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = duration::positive)]
     pub wait: Option<Duration>,
 }
 
@@ -136,68 +177,49 @@ fn share(text: &str) -> Result<u32, String> {
     }
 }
 
-/// Reads `90s`, `2m` or `1h`.
-pub(super) fn span(text: &str) -> Result<Duration, String> {
-    let wrong = || {
-        format!(
-            "`{text}` is not a valid duration: use a positive number followed by s, m or h, such as 90s"
-        )
-    };
-    let digits = text.trim_end_matches(['s', 'm', 'h']);
-    let factor = match &text[digits.len()..] {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        _ => return Err(wrong()),
-    };
-    // Larger ones could not be added to the time that it is now.
-    let number: u32 = digits.parse().map_err(|_| wrong())?;
-    match u64::from(number) * factor {
-        0 => Err(wrong()),
-        seconds => Ok(Duration::from_secs(seconds)),
-    }
-}
-
 /// `maille get`
 #[derive(Args, Debug)]
 pub struct Get {
-    /// The kind, as a singular, plural or short name (`service`, `services`, `svc`), or `all`.
-    /// `svc/web` is the same as `svc web`.
-    #[arg(value_name = "KIND")]
-    pub kind: String,
-    /// The object's name. By default, all objects of the kind are listed.
-    #[arg(value_name = "NAME", default_value = "", hide_default_value = true)]
-    pub name: String,
+    #[command(flatten)]
+    pub selection: Selection,
     #[command(flatten)]
     pub scope: Scope,
+    /// After listing the objects, print each one again when it changes or is deleted.
+    #[arg(short, long)]
+    pub watch: bool,
+    /// Succeed silently if a named object does not exist.
+    #[arg(long)]
+    pub ignore_not_found: bool,
     /// The consistency level of the read.
     #[arg(long, value_enum, default_value_t)]
     pub consistency: Freshness,
 }
 
-impl Get {
-    /// The kind, and the name or nothing.
-    pub fn subject(&self) -> (&str, &str) {
-        match self.kind.split_once('/') {
-            Some(subject) if self.name.is_empty() => subject,
-            _ => (self.kind.as_str(), self.name.as_str()),
-        }
-    }
+/// `maille describe`
+#[derive(Args, Debug)]
+pub struct Describe {
+    #[command(flatten)]
+    pub selection: Selection,
+    #[command(flatten)]
+    pub scope: Scope,
+}
+
+/// `maille explain`
+#[derive(Args, Debug)]
+pub struct Explain {
+    /// A kind, optionally followed by the path of a field, such as `httproute.spec.rules`.
+    #[arg(value_name = "KIND[.FIELD]...")]
+    pub path: String,
+    /// List the names and types of all nested fields, without their descriptions.
+    #[arg(long)]
+    pub recursive: bool,
 }
 
 /// `maille delete`
 #[derive(Args, Debug)]
 pub struct Delete {
-    /// The object's kind.
-    #[arg(
-        value_name = "KIND",
-        required_unless_present = "files",
-        requires = "name"
-    )]
-    pub kind: Option<String>,
-    /// The object's name.
-    #[arg(value_name = "NAME")]
-    pub name: Option<String>,
+    #[command(flatten)]
+    pub selection: Selection,
     /// The namespace [default: that of the kubeconfig context when connecting through Kubernetes,
     /// otherwise `default`]
     #[arg(
@@ -208,9 +230,13 @@ pub struct Delete {
         value_name = "NAME"
     )]
     pub namespace: String,
-    /// Delete the objects defined in a file, a directory or standard input (`-`).
-    #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "kind")]
-    pub files: Vec<PathBuf>,
+    /// Show what would be deleted, without deleting anything. `client` and `server` both run all
+    /// checks of a real deletion.
+    #[arg(long, value_name = "MODE", value_enum, hide_possible_values = true, num_args = 0..=1, require_equals = true, default_value = "none", default_missing_value = "server")]
+    pub dry_run: DryRun,
+    /// Skip objects that do not exist, instead of failing.
+    #[arg(long)]
+    pub ignore_not_found: bool,
     #[command(flatten)]
     pub wait: Wait,
 }
@@ -218,8 +244,8 @@ pub struct Delete {
 /// `maille routes`
 #[derive(Args, Debug)]
 pub struct Routes {
-    /// Show only the routes of this service. Use `<namespace>/<service>` for a service in another
-    /// namespace.
+    /// Show only the routes of this service: `api` or `svc/api`. Use `<namespace>/<service>` for a
+    /// service in another namespace.
     #[arg(value_name = "SERVICE")]
     pub service: Option<String>,
     #[command(flatten)]

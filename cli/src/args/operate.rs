@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use http::uri::Authority;
 
-use super::objects::{Wait, span};
+use super::duration;
+use super::objects::Wait;
 
 /// `maille check`
 #[derive(Args, Debug)]
@@ -23,19 +24,10 @@ pub struct Check {
     #[arg(short, long, value_name = "NAME", requires = "proxy")]
     pub namespace: Option<String>,
     /// How long controllers on Kubernetes may take to become ready, counted from their last
-    /// installation, change or restart. After that, failures are reported immediately. A number
-    /// followed by s, m or h, or 0 to check once.
-    #[arg(long, value_name = "TIMEOUT", default_value = "5m", value_parser = patience)]
+    /// installation, change or restart. After that, failures are reported immediately. A
+    /// duration such as 1m30s, or 0 to check once.
+    #[arg(long, value_name = "TIMEOUT", default_value = "5m", value_parser = duration::or_zero)]
     pub wait: Duration,
-}
-
-/// Reads a time, or 0.
-fn patience(text: &str) -> Result<Duration, String> {
-    if text == "0" {
-        Ok(Duration::ZERO)
-    } else {
-        span(text)
-    }
 }
 
 /// `maille status`
@@ -118,8 +110,8 @@ pub struct TokenCreate {
     /// repeated.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, conflicts_with = "controller")]
     pub at: Vec<String>,
-    /// How long the token is valid, in seconds. 0 uses the controller's default of one hour.
-    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    /// How long the token is valid, such as 10m or 1d. 0 uses the controller's default of one hour.
+    #[arg(long, default_value_t = 0, value_name = "DURATION", value_parser = duration::seconds)]
     pub lifetime: u32,
 }
 
@@ -165,8 +157,8 @@ pub enum CaAction {
             value_name = "SPIFFE ID"
         )]
         identity: String,
-        /// Show only certificates issued within this period, such as 30m, 24h or 720h.
-        #[arg(long, value_name = "TIME", value_parser = span)]
+        /// Show only certificates issued within this period, such as 30m, 24h or 30d.
+        #[arg(long, value_name = "DURATION", value_parser = duration::positive_seconds)]
         since: Option<Duration>,
     },
     /// Verify the hash chain of the issuance log.
@@ -214,9 +206,9 @@ pub struct Revoke {
     /// The reason. It is recorded, and reported to the revoked client.
     #[arg(long, value_name = "TEXT")]
     pub reason: String,
-    /// How long an identity stays revoked, such as 90s, 30m or 12h. By default, until
+    /// How long an identity stays revoked, such as 90s, 12h or 7d. By default, until
     /// `maille ca unrevoke`. A certificate stays revoked until it expires.
-    #[arg(long = "for", value_name = "TIME", value_parser = span)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration::positive_seconds)]
     pub lifetime: Option<Duration>,
     #[command(flatten)]
     pub wait: Wait,
@@ -252,8 +244,15 @@ pub struct Proxy {
         value_name = "HOST:PORT"
     )]
     pub address: String,
-    /// Query the sidecar of this pod instead, through the Kubernetes API server.
-    #[arg(long, global = true, value_name = "POD", conflicts_with = "address")]
+    /// Query the sidecar of this pod instead, through the Kubernetes API server. KIND/NAME, such
+    /// as `deploy/api`, selects one pod of a Deployment, StatefulSet, DaemonSet, ReplicaSet, Job or
+    /// Service.
+    #[arg(
+        long,
+        global = true,
+        value_name = "POD|KIND/NAME",
+        conflicts_with = "address"
+    )]
     pub pod: Option<String>,
     /// The pod's namespace [default: that of the kubeconfig context]
     #[arg(

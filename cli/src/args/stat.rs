@@ -2,10 +2,11 @@
 
 use clap::Args;
 
+use super::duration;
 use super::objects::Scope;
 
 /// The narrowest and the widest window that controllers answer for, in seconds.
-const WINDOW: std::ops::RangeInclusive<i64> = 10..=300;
+const WINDOW: std::ops::RangeInclusive<u32> = 10..=300;
 
 /// `maille stat`
 #[derive(Args, Debug)]
@@ -24,8 +25,8 @@ pub struct Stat {
     /// namespace.
     #[arg(long, value_name = "SERVICE")]
     pub to: Option<String>,
-    /// The time window, in seconds (10 to 300).
-    #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(WINDOW))]
+    /// The time window, from 10s to 5m.
+    #[arg(short = 't', long, value_name = "DURATION", default_value = "1m", value_parser = parse_window)]
     pub time_window: u32,
 }
 
@@ -43,6 +44,11 @@ pub enum End {
 pub struct What {
     pub end: End,
     pub name: Option<String>,
+}
+
+fn parse_window(text: &str) -> Result<u32, String> {
+    let seconds = Some(duration::seconds(text)?).filter(|seconds| WINDOW.contains(seconds));
+    seconds.ok_or_else(|| "the window must be from 10s to 5m".to_owned())
 }
 
 fn parse_what(text: &str) -> Result<What, String> {

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, counted, say};
 use crate::readable;
 
-use super::documents;
+use super::manifests;
 use super::proxies::say_silent;
 
 /// Lines around a difference.
@@ -73,11 +73,14 @@ enum Change {
 
 pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Outcome {
     let request = api::PreviewRequest {
-        documents: documents::read(&args.files)?,
-        ..Default::default()
+        documents: manifests::read(&args.manifests.files, args.manifests.recursive)?,
+        namespace: args.manifests.namespace.clone(),
     };
     let answer = cluster
-        .call(async |mut client| Ok(client.preview(request.clone()).await?.into_inner()))
+        .call(async |mut client| {
+            manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
+            Ok(client.preview(request.clone()).await?.into_inner())
+        })
         .await;
     let answer = answer.map_err(|status| {
         Failure::from_status("cannot preview the change", &status, &request.documents)

@@ -67,12 +67,12 @@ fn folder(name: &Path) -> Outcome<Vec<api::Document>> {
             name.display()
         );
         return Err(Failure::new(Exit::NotFound, message)
-            .next("subdirectories are not searched; pass each one separately"));
+            .next("pass -R to search subdirectories, where the command has that flag"));
     }
     paths.iter().map(|path| file(path)).collect()
 }
 
-fn is_text(path: &Path) -> bool {
+pub(super) fn is_text(path: &Path) -> bool {
     let known = |extension| matches!(extension, "yaml" | "yml" | "json");
     path.is_file()
         && path

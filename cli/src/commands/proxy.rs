@@ -1,5 +1,7 @@
 //! `maille proxy`: asks one sidecar, on this machine or in a pod, over its admin port.
 
+mod target;
+
 use http::{Method, StatusCode};
 use serde_json::Value;
 
@@ -24,7 +26,8 @@ pub(super) async fn run(args: &Proxy, reach: &ClusterReach, printer: Printer) ->
         None => Sidecar::At(&args.address),
         Some(pod) => {
             let kubernetes = Kubernetes::open(reach).await?;
-            Sidecar::In(kubernetes.port(&args.namespace, pod, ADMIN_PORT))
+            let pod = target::pod_name(&kubernetes, &args.namespace, pod).await?;
+            Sidecar::In(kubernetes.port(&args.namespace, &pod, ADMIN_PORT))
         }
     };
     match &args.action {

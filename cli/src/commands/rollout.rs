@@ -1,5 +1,9 @@
 //! `maille rollout`: the change that a part of the clients sees.
 
+mod status;
+
+use std::time::Duration;
+
 use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
@@ -18,9 +22,18 @@ struct View {
     objects: Vec<String>,
 }
 
-pub(super) async fn run(args: &Rollout, cluster: &Cluster, printer: Printer) -> Outcome {
+/// Runs the command. `timeout` is the value of `--timeout`, if the user gave one.
+pub(super) async fn run(
+    args: &Rollout,
+    timeout: Option<Duration>,
+    cluster: &Cluster,
+    printer: Printer,
+) -> Outcome {
     let (step, limit) = match &args.command {
         None => return show(cluster, printer).await,
+        Some(RolloutCommand::Status { watch }) => {
+            return status::run(*watch, timeout, cluster, printer).await;
+        }
         Some(RolloutCommand::Finish(limit)) => (Step::Finish, limit),
         Some(RolloutCommand::Abort(limit)) => (Step::Abort, limit),
     };

@@ -29,19 +29,40 @@ struct Rule {
 }
 
 pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> Outcome {
+    let service = args.service.as_deref().map(without_kind);
+    let mut namespaces = vec![args.scope.namespace.as_str()];
+    // The routes of a service are in its own namespace, and in those of its clients.
+    if let Some((namespace, _)) = service.and_then(|service| service.split_once('/'))
+        && namespace != args.scope.namespace
+        && !args.scope.all_namespaces
+    {
+        namespaces.push(namespace);
+    }
     let mut rules = Vec::new();
-    for kind in KINDS {
-        for object in objects(kind, args, cluster).await? {
-            rules.extend(rules_of(&object, &get::parse(&object)?));
+    for namespace in namespaces {
+        for kind in KINDS {
+            for object in objects(kind, namespace, args, cluster).await? {
+                rules.extend(rules_of(&object, &get::parse(&object)?));
+            }
         }
     }
-    if let Some(service) = &args.service {
-        rules.retain(|rule| is_of(rule, service));
+    // The text as typed matches too, in case a namespace is named `svc`.
+    if let Some((service, typed)) = service.zip(args.service.as_deref()) {
+        rules.retain(|rule| is_of(rule, service) || is_of(rule, typed));
     }
     if rules.is_empty() {
         say(&args.scope.nothing());
     }
     printer.result(&rules, || table(&rules))
+}
+
+/// Strips the kind from `svc/api`.
+fn without_kind(service: &str) -> &str {
+    let is_kind = |text: &str| matches!(&*text.to_lowercase(), "svc" | "service" | "services");
+    match service.split_once('/') {
+        Some((kind, name)) if is_kind(kind) => name,
+        _ => service,
+    }
 }
 
 /// Whether a rule is about a service, by its name alone or with its namespace. What a route names without one is in its own.
@@ -57,10 +78,15 @@ fn is_of(rule: &Rule, service: &str) -> bool {
     })
 }
 
-async fn objects(kind: &str, args: &Routes, cluster: &Cluster) -> Outcome<Vec<api::Object>> {
+async fn objects(
+    kind: &str,
+    namespace: &str,
+    args: &Routes,
+    cluster: &Cluster,
+) -> Outcome<Vec<api::Object>> {
     let request = api::GetRequest {
         kind: kind.into(),
-        namespace: args.scope.namespace.clone(),
+        namespace: namespace.to_owned(),
         all_namespaces: args.scope.all_namespaces,
         name: String::new(),
         consistency: api::Consistency::Default.into(),

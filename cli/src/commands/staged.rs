@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Printer, counted, say};
 
-use super::{outcome, rollout, wait};
+use super::{manifests, outcome, rollout, wait};
 
 pub(super) async fn run(
     args: &Apply,
@@ -27,10 +27,13 @@ pub(super) async fn run(
         share: *first,
         client: cluster.writer().to_string(),
         sequence: 1,
-        ..Default::default()
+        namespace: args.manifests.namespace.clone(),
     };
     let answer = cluster
-        .call(async |mut client| Ok(client.stage(request.clone()).await?.into_inner()))
+        .call(async |mut client| {
+            manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
+            Ok(client.stage(request.clone()).await?.into_inner())
+        })
         .await;
     let begun = answer.map_err(|status| {
         Failure::from_status("cannot start the rollout", &status, &request.documents)

@@ -22,11 +22,13 @@ pub(super) const DEFAULT_LIMIT: Duration = Duration::from_secs(60);
 /// Waits until every live client has acknowledged all up to an index.
 pub(super) async fn until_live(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
     let deadline = Instant::now() + limit;
+    // A request must return well within `--timeout`.
+    let round = ROUND.min(cluster.timeout() / 2);
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let request = api::AwaitLiveRequest {
             index,
-            limit_millis: u32::try_from(left.min(ROUND).as_millis()).unwrap_or(u32::MAX),
+            limit_millis: u32::try_from(left.min(round).as_millis()).unwrap_or(u32::MAX),
         };
         let answer = cluster
             .call(async |mut client| Ok(client.await_live(request).await?.into_inner()))
@@ -71,7 +73,7 @@ fn refused(proxy: &api::Proxy) -> Failure {
 fn late(answer: &api::AwaitLiveResponse, index: u64, limit: Duration) -> Failure {
     let message = format!(
         "timed out after {} s waiting for {} of {} to acknowledge mesh index {index}: {}",
-        limit.as_secs(),
+        limit.as_secs_f64(),
         answer.behind,
         counted(answer.clients, "proxy", "proxies"),
         names(answer, answer.laggards.len())

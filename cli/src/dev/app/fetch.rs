@@ -14,7 +14,7 @@ use crate::printer::data;
 const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(args: &Fetch) -> Outcome {
-    let deadline = Instant::now() + Duration::from_secs(args.limit);
+    let deadline = Instant::now() + args.limit;
     loop {
         let last = match exchange(&args.address, Method::GET, &args.path, String::new()).await {
             Ok((StatusCode::OK, body)) => return data(&body),

@@ -1,0 +1,150 @@
+//! The tables of `maille get`: one for each kind, with the columns that the controller sends.
+
+use xds_api::generated::maille::v1 as api;
+
+use crate::cluster::Cluster;
+use crate::failure::{Failure, Outcome};
+use crate::printer::{Format, Printer, Rows, data, or_dash};
+
+/// The most lagging proxies that a cell names.
+const NAMED: usize = 3;
+
+pub(super) async fn print(objects: &[api::Object], cluster: &Cluster, printer: Printer) -> Outcome {
+    let proxies = proxies_if_shown(cluster, printer).await?;
+    let kinds = objects.chunk_by(|a, b| a.kind == b.kind);
+    let tables: Vec<String> = kinds
+        .map(|objects| printer.table(&rows(objects, &proxies)))
+        .collect();
+    let is_list = printer.format() == Format::Name;
+    data(&tables.join(if is_list { "" } else { "\n" }))
+}
+
+/// Lists the proxies, if the format has the column SYNC.
+pub(super) async fn proxies_if_shown(
+    cluster: &Cluster,
+    printer: Printer,
+) -> Outcome<Vec<api::Proxy>> {
+    if printer.format() == Format::Wide {
+        proxies(cluster).await
+    } else {
+        Ok(Vec::new())
+    }
+}
+
+pub(in crate::commands) async fn proxies(cluster: &Cluster) -> Outcome<Vec<api::Proxy>> {
+    let response = cluster.call(async |mut client| client.proxies(api::ProxiesRequest {}).await);
+    let response = response.await;
+    let response =
+        response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
+    Ok(response.into_inner().proxies)
+}
+
+/// Builds the table of objects that have the same kind.
+pub(super) fn rows(objects: &[api::Object], proxies: &[api::Proxy]) -> Rows {
+    let Some(first) = objects.first() else {
+        return Rows::default();
+    };
+    let (narrow, wide, _) = split(&first.columns, first);
+    let common = ["kind", "namespace", "name"].map(String::from);
+    let mut rows = Rows::new(common.iter().chain(narrow))
+        .wide(wide)
+        .wide(["index", "author", "sync", "warnings"]);
+    for object in objects {
+        let (narrow, wide, warnings) = split(&object.cells, object);
+        let names = [&object.kind, &object.namespace, &object.name];
+        let own = names.into_iter().chain(narrow).chain(wide);
+        let last = [
+            object.changed_at.to_string(),
+            or_dash(&object.author),
+            sync_status(object.changed_at, proxies),
+            or_dash(warnings),
+        ];
+        rows.push(own.map(|cell| or_dash(cell)).chain(last));
+    }
+    rows
+}
+
+/// Splits an object's columns or cells into the narrow ones, the wide ones and the warnings.
+fn split<'a>(all: &'a [String], object: &api::Object) -> (&'a [String], &'a [String], &'a str) {
+    let wide = usize::try_from(object.wide_columns).unwrap_or(usize::MAX);
+    let (narrow, wide) = all.split_at(all.len().saturating_sub(wide));
+    match wide.split_last() {
+        Some((warnings, wide)) => (narrow, wide, warnings),
+        None => (narrow, wide, ""),
+    }
+}
+
+/// Says whether all proxies have acknowledged the change at a mesh index.
+pub(in crate::commands) fn sync_status(changed_at: u64, proxies: &[api::Proxy]) -> String {
+    let behind = proxies.iter().filter(|one| !one.has_taken(changed_at));
+    let mut names: Vec<&str> = behind.map(|one| one.node.as_str()).collect();
+    names.dedup();
+    match names.as_slice() {
+        [] => "synced".to_owned(),
+        few if few.len() <= NAMED => format!("lagging: {}", few.join(", ")),
+        many => {
+            let more = many.len() - NAMED;
+            format!("lagging: {} and {more} more", many[..NAMED].join(", "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(kind: &str, columns: &[&str], cells: &[&str]) -> api::Object {
+        api::Object {
+            kind: kind.into(),
+            namespace: "demo".into(),
+            name: "api".into(),
+            json: "{}".into(),
+            changed_at: 7,
+            author: "admin".into(),
+            columns: columns.iter().map(|text| text.to_string()).collect(),
+            cells: cells.iter().map(|text| text.to_string()).collect(),
+            wide_columns: 1,
+            implicit: false,
+        }
+    }
+
+    #[test]
+    fn one_kind_shows_its_own_columns() {
+        let columns = &["ports", "warnings"];
+        let rows = rows(&[object("Service", columns, &["8080", ""])], &[]);
+        assert_eq!(
+            rows.render(false),
+            "KIND     NAMESPACE  NAME  PORTS\nService  demo       api   8080\n"
+        );
+        assert_eq!(
+            rows.render(true),
+            "KIND     NAMESPACE  NAME  PORTS  INDEX  AUTHOR  SYNC    WARNINGS\nService  demo       api   8080   7      admin   synced  -\n"
+        );
+    }
+
+    #[test]
+    fn what_an_object_does_not_have_shifts_no_column() {
+        let columns = &["virtual ip", "ports", "warnings"];
+        let headless = object("Service", columns, &["", "80", ""]);
+        assert_eq!(
+            rows(&[headless], &[]).render(false),
+            "KIND     NAMESPACE  NAME  VIRTUAL IP  PORTS\nService  demo       api   -           80\n"
+        );
+    }
+
+    #[test]
+    fn an_object_is_live_once_everybody_has_acknowledged_its_last_change() {
+        let proxies = ["a/a", "a/b", "a/c", "a/d", "a/e"].map(|node| api::Proxy {
+            node: node.to_owned(),
+            clean_through: if node == "a/a" { 9 } else { 4 },
+            ..Default::default()
+        });
+        assert_eq!(sync_status(4, &proxies), "synced");
+        assert_eq!(sync_status(7, &proxies[..2]), "lagging: a/b");
+        assert_eq!(
+            sync_status(7, &proxies),
+            "lagging: a/b, a/c, a/d and 1 more"
+        );
+        assert_eq!(sync_status(7, &[]), "synced");
+    }
+}

@@ -1,0 +1,94 @@
+//! What the commands that take `-f` share: `-R`, and parsing by a controller.
+
+use std::path::{Path, PathBuf};
+
+use tonic::{Code, Status};
+use xds_api::generated::maille::v1 as api;
+
+use super::documents;
+use crate::cluster::{Client, Cluster};
+use crate::failure::{Exit, Failure, Outcome};
+
+/// Reads the inputs of `-f`. If `recursive`, directories include their subdirectories.
+pub(super) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Document>> {
+    let mut files = Vec::new();
+    for input in inputs {
+        if !recursive || !input.is_dir() {
+            files.push(input.clone());
+            continue;
+        }
+        let before = files.len();
+        walk(input, &mut files)?;
+        if files.len() == before {
+            let input = input.display();
+            let message = format!("there are no *.yaml, *.yml or *.json files below {input}");
+            return Err(Failure::new(Exit::NotFound, message));
+        }
+    }
+    documents::read(&files)
+}
+
+/// Collects manifests in the order of their paths. Links to directories are not followed, as in
+/// kubectl, because they may form a cycle.
+fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Outcome {
+    let entries = std::fs::read_dir(directory).and_then(|entries| {
+        let paths = entries.map(|entry| Ok(entry?.path()));
+        paths.collect::<std::io::Result<Vec<_>>>()
+    });
+    let mut paths = entries.map_err(|error| {
+        Failure::failed(format!("cannot read {}", directory.display())).caused_by(error)
+    })?;
+    paths.sort();
+    for path in paths {
+        if path.is_dir() && !path.is_symlink() {
+            walk(&path, files)?;
+        } else if documents::is_text(&path) {
+            files.push(path);
+        }
+    }
+    Ok(())
+}
+
+/// Has a controller parse the documents and compare their objects with the stored ones.
+pub(super) async fn validate(
+    documents: Vec<api::Document>,
+    namespace: &str,
+    cluster: &Cluster,
+) -> Outcome<api::ValidateResponse> {
+    let request = api::ValidateRequest {
+        documents,
+        namespace: namespace.to_owned(),
+    };
+    let response = cluster.call(async |mut client| {
+        let response = client.validate(request.clone()).await;
+        response.map_err(too_old)
+    });
+    match response.await {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => Err(Failure::from_status(
+            "cannot validate the input",
+            &status,
+            &request.documents,
+        )),
+    }
+}
+
+/// Fails if `is_needed` and the controller predates `Validate`.
+///
+/// Such a controller ignores the request fields that were added with it: it would write to the
+/// wrong namespace, or carry out a dry run. Call this on the connection that carries the request.
+pub(super) async fn require_support(client: &mut Client, is_needed: bool) -> Result<(), Status> {
+    if is_needed {
+        let probe = client.validate(api::ValidateRequest::default());
+        probe.await.map_err(too_old)?;
+    }
+    Ok(())
+}
+
+fn too_old(status: Status) -> Status {
+    if status.code() == Code::Unimplemented {
+        Status::unimplemented("the controller is too old for these options")
+    } else {
+        status
+    }
+}
