@@ -2,13 +2,14 @@
 # says what is missing. CONTRIBUTING.md describes the test tiers.
 
 PREFIX ?= /usr/local
+MANDIR ?= $(PREFIX)/share/man
 TARGET := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 BIN := target/$(TARGET)/debug
 BINARIES := maille maille-controller maille-proxy maille-init
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
-SCRIPTS := .ci/run tests/run tests/setup tests/peers/fetch tests/fixtures/record
+SCRIPTS := .ci/run tests/run tests/setup tests/peers/fetch tests/fixtures/record cli/packaging/man
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
 	demo-kubernetes bench release install uninstall deb images order setup setup-system
@@ -78,9 +79,11 @@ install: $(if $(TARGET),release)
 	@test -d target/release-bin || { echo "install: cargo is not on the path; run 'make release' first" >&2; exit 1; }
 	install -d "$(DESTDIR)$(PREFIX)/bin"
 	install -m 755 $(BINARIES:%=target/release-bin/%) "$(DESTDIR)$(PREFIX)/bin"
+	cli/packaging/man "$(DESTDIR)$(MANDIR)" $(BINARIES:%=target/release-bin/%)
 
 uninstall:
 	rm -f $(BINARIES:%="$(DESTDIR)$(PREFIX)/bin/%")
+	rm -f "$(DESTDIR)$(MANDIR)"/man1/maille.1.gz "$(DESTDIR)$(MANDIR)"/man[18]/maille-*.[18].gz
 
 deb: release
 	@cli/packaging/deb target/release-bin target/deb

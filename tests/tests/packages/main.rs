@@ -132,6 +132,17 @@ fn what_is_unpacked_runs_and_its_units_and_examples_hold() {
     }
     let completions = root.join("usr/share/bash-completion/completions/maille");
     assert!(fs::read_to_string(completions).unwrap().contains("_maille"));
+    for (page, title) in [
+        ("man1/maille.1.gz", ".TH maille 1 "),
+        ("man1/maille-proxy.1.gz", ".TH maille-proxy 1 "),
+        ("man1/maille-ca-revoke.1.gz", ".TH maille-ca-revoke 1 "),
+        ("man8/maille-controller.8.gz", ".TH maille-controller 8 "),
+        ("man8/maille-proxy.8.gz", ".TH maille-proxy 8 "),
+        ("man8/maille-init.8.gz", ".TH maille-init 8 "),
+    ] {
+        let text = run(Command::new("zcat").arg(root.join("usr/share/man").join(page)));
+        assert!(text.contains(title), "{page}: {text}");
+    }
     options_of_init_hold(&root);
     units_hold(&root);
 }
