@@ -13,6 +13,7 @@ mod balancing;
 mod bounds;
 mod calls;
 mod changes;
+mod cli;
 mod connections;
 mod cors;
 mod cut_off;
