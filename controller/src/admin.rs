@@ -24,6 +24,7 @@ mod strict_ports;
 mod tokens;
 mod unhealthy;
 mod unknown_identity;
+mod validate;
 mod view;
 
 pub use author::{Author, Callers};

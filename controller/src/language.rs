@@ -12,6 +12,7 @@ pub mod format;
 mod input;
 pub mod kind;
 mod list;
+mod namespace;
 pub mod node;
 mod normalize;
 pub mod problem;

@@ -65,7 +65,7 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
         return Err(Failure::new(Exit::Refused, message)
             .next("choose a new file name; snapshots are never overwritten"));
     }
-    let answer = cluster.call_once(async |mut client| {
+    let answer = cluster.call(async |mut client| {
         let response = client.save_snapshot(api::SaveSnapshotRequest {}).await?;
         let is_stale = response.metadata().contains_key(STALE_HEADER);
         let mut stream = response.into_inner();

@@ -7,7 +7,7 @@ use xds_api::{
     yaml::{Budget, MAX_INPUT_BYTES, MAX_MEMORY_BYTES},
 };
 
-use super::documents::Plan;
+use super::documents::{self, Plan};
 
 /// The text of all requests that wait or are being parsed: four of the largest.
 const QUEUED_BYTES: usize = 4 * MAX_INPUT_BYTES;
@@ -34,6 +34,13 @@ pub(super) struct Reservation {
 pub(super) async fn reserve(documents: &[api::Document]) -> Result<Reservation, Status> {
     let bytes = documents.iter().map(|document| document.text.len()).sum();
     POOL.reserve(bytes).await
+}
+
+/// Parses documents to put, within the budget.
+pub(super) async fn puts(documents: Vec<api::Document>, namespace: String) -> Result<Plan, Status> {
+    let memory = reserve(&documents).await?;
+    let plan = memory.plan(move || documents::puts(&documents, &namespace));
+    plan.await
 }
 
 impl Pool {
@@ -87,7 +94,6 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::admin::documents;
 
     #[tokio::test]
     async fn large_requests_wait_for_each_other_in_a_bounded_queue() {
@@ -112,7 +118,7 @@ mod tests {
         };
         let reservation = POOL.reserve(document.text.len()).await.unwrap();
         let plan = reservation
-            .plan(|| documents::puts(&[document]))
+            .plan(|| documents::puts(&[document], ""))
             .await
             .unwrap();
         assert!((1..1_000).contains(&plan.memory), "{}", plan.memory);

@@ -45,8 +45,8 @@ pub(super) struct Plan {
 }
 
 /// Documents to put.
-pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
-    let reading = read(documents)?;
+pub(super) fn puts(documents: &[api::Document], namespace: &str) -> Result<Plan, Status> {
+    let reading = read(documents, namespace)?;
     let put = |written: &Written| PutObject {
         key: written.key.clone(),
         json: written.object.to_json(),
@@ -75,6 +75,14 @@ pub(super) fn puts(documents: &[api::Document]) -> Result<Plan, Status> {
 
 /// A reference, or documents, to delete.
 pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
+    if !request.objects.is_empty() {
+        let keys = request.objects.iter().map(|object| {
+            let kind = one_kind(&object.kind)?;
+            let name = place(kind, &object.namespace, &object.name);
+            Ok(ObjectKey::new(kind, name))
+        });
+        return Ok(deletion(keys.collect::<Result<_, Status>>()?, Vec::new()));
+    }
     if request.documents.is_empty() {
         let kind = one_kind(&request.kind)?;
         if request.name.is_empty() {
@@ -86,7 +94,7 @@ pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
         return Ok(deletion([key].into(), Vec::new()));
     }
     // What a document says is of no matter here, but one that is wrong may name something else than is meant.
-    let reading = read(&request.documents)?;
+    let reading = read(&request.documents, &request.namespace)?;
     let keys = reading.objects.iter().map(|written| written.key.clone());
     Ok(Plan {
         memory: reading.memory,
@@ -115,7 +123,7 @@ fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
     }
 }
 
-fn read(documents: &[api::Document]) -> Result<Reading, Status> {
+fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status> {
     let bytes: usize = documents.iter().map(|document| document.text.len()).sum();
     if bytes > MAX_INPUT_BYTES {
         let message = format!(
@@ -123,11 +131,12 @@ fn read(documents: &[api::Document]) -> Result<Reading, Status> {
         );
         return Err(Status::invalid_argument(message));
     }
-    let reading = language::read(
+    let mut reading = language::read(
         documents
             .iter()
             .map(|document| (document.file.as_str(), document.text.as_str())),
     );
+    reading.require_namespace(namespace);
     if !reading.problems.is_empty() {
         return Err(refused(reading.problems));
     }
@@ -271,7 +280,7 @@ pub(super) fn kinds(name: &str) -> Result<Vec<Kind>, Status> {
 }
 
 /// One kind by any usual form of its name.
-fn one_kind(name: &str) -> Result<Kind, Status> {
+pub(super) fn one_kind(name: &str) -> Result<Kind, Status> {
     kind::by_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
 }
 

@@ -92,10 +92,7 @@ impl Objects for MeshObjects {
         author: &Author,
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
-        let memory = budget::reserve(&request.documents).await?;
-        let plan = memory
-            .plan(move || documents::puts(&request.documents))
-            .await?;
+        let plan = budget::puts(request.documents, request.namespace).await?;
         let (client, sequence, dry_run) =
             (request.client.as_str(), request.sequence, request.dry_run);
         let applied = self
@@ -145,8 +142,16 @@ impl Objects for MeshObjects {
         request: api::DeleteRequest,
     ) -> Result<api::DeleteResponse, Status> {
         let (client, sequence) = (request.client.clone(), request.sequence);
+        let (dry_run, ignore_not_found) = (request.dry_run, request.ignore_not_found);
         let memory = budget::reserve(&request.documents).await?;
-        let plan = memory.plan(move || documents::deletes(&request)).await?;
+        let mut plan = memory.plan(move || documents::deletes(&request)).await?;
+        if ignore_not_found {
+            // Authorize first, so that the response does not reveal which objects exist.
+            plan.check(author).await?;
+            let state = self.agreement.read().await?;
+            let deletes = &mut plan.write.deletes;
+            deletes.retain(|delete| state.mesh().stored(&delete.key).is_some());
+        }
         let applied = self
             .write(
                 &plan,
@@ -154,7 +159,7 @@ impl Objects for MeshObjects {
                     author,
                     client: &client,
                     sequence,
-                    dry_run: false,
+                    dry_run,
                 },
             )
             .await?;

@@ -67,11 +67,8 @@ impl Rollouts {
         author: &Author,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
-        let memory = super::budget::reserve(&request.documents).await?;
-        let request = request.clone();
-        let plan = memory
-            .plan(move || documents::puts(&request.documents))
-            .await?;
+        let plan =
+            super::budget::puts(request.documents.clone(), request.namespace.clone()).await?;
         plan.check(author).await?;
         let viewer = author.seeing(rights::SEE_PROXIES).await?;
         let state = self.agreement.read().await?;
@@ -98,10 +95,7 @@ impl Rollouts {
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let memory = super::budget::reserve(&request.documents).await?;
-        let plan = memory
-            .plan(move || documents::puts(&request.documents))
-            .await?;
+        let plan = super::budget::puts(request.documents, request.namespace).await?;
         plan.check(author).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
@@ -338,7 +332,7 @@ mod tests {
             file: "mesh.yaml".to_owned(),
             text: service("web") + policy,
         };
-        let plan = documents::puts(&[document]).expect("it can be read");
+        let plan = documents::puts(&[document], "").expect("it can be read");
         let told = warnings(&plan, &Log::new().state).join("\n");
         assert!(told.contains("selects no workloads"), "{told}");
     }

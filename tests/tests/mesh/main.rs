@@ -14,6 +14,7 @@ mod bounds;
 mod calls;
 mod changes;
 mod check;
+mod cli;
 mod connections;
 mod cors;
 mod cut_off;

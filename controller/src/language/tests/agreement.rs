@@ -128,12 +128,7 @@ fn what_passes_the_tables_reads_as_its_type_and_comes_back() {
 }
 
 /// Fields that only what was observed in Kubernetes has: people do not write them.
-const OBSERVED: [&str; 4] = [
-    "clusterIPs",
-    "exposure",
-    "internalTrafficPolicy",
-    "refused",
-];
+const OBSERVED: [&str; 4] = ["clusterIPs", "exposure", "internalTrafficPolicy", "refused"];
 
 /// serde names the fields that it knows when it meets another.
 #[test]
