@@ -3,6 +3,7 @@
 //! openraft is named only here. Raft, its log and its calls run on a runtime of their own: a storm of handshakes elsewhere must not cost an
 //! election.
 
+mod addresses;
 mod agreement;
 mod archive;
 mod clients;
@@ -10,6 +11,7 @@ mod clock;
 mod comparison;
 mod confirm;
 mod core;
+mod discovery;
 mod formation;
 mod held;
 mod leader;

@@ -233,7 +233,7 @@ impl Core {
         let client = self
             .network
             .connections
-            .client(&peer.address, Purpose::Calls)
+            .member(&peer, Purpose::Calls)
             .ok()?;
         Some((client, self.network.sender.envelope(node, &peer.directory)))
     }

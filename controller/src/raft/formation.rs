@@ -18,7 +18,7 @@ use self::judge::{Founder, Step, judge};
 use super::core::{Core, Stores, leadership};
 use super::network::{Connections, Purpose, in_time};
 use super::types::{NodeId, Payload, Peer};
-use super::{Raft, RaftError, Settings, archive, leader, payload, propose, succession};
+use super::{Raft, RaftError, Settings, archive, discovery, leader, payload, propose, succession};
 use crate::model::LEVELS;
 use crate::store::directory::{Directory, Membership};
 use crate::telemetry::full_text;
@@ -186,6 +186,11 @@ impl Raft {
             &self.0.handle,
             "issuance records",
             archive::run(self.clone(), core.clone()),
+        );
+        self.0.stage.vital_on(
+            &self.0.handle,
+            "peer discovery",
+            discovery::run(self.clone(), core.clone()),
         );
         self.0.stage.vital_on(
             &self.0.handle,

@@ -81,11 +81,12 @@ impl Raft {
             return;
         };
         let own = &self.0;
+        let address = own.connections.addresses().address_of(leader);
         let answer = say_hello(
             &own.settings,
             &own.directory,
             &own.connections,
-            &leader.address,
+            &address,
             ANSWER_LIMIT,
         );
         if let Some(answer) = answer.await {

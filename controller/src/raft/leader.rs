@@ -13,8 +13,9 @@ use super::level::Rise;
 use super::lives::Missing;
 use super::members::{MembersError, change_membership};
 use super::restore::new_incarnation;
+use super::status::silence;
 use super::trimming::Trimming;
-use super::types::{NodeId, Peer};
+use super::types::NodeId;
 use super::{MemberStatus, Raft};
 use crate::model::command::{Initialize, RemoveMember, SetLevel};
 use crate::model::{Command, LEVELS, Member, State};
@@ -57,7 +58,6 @@ pub(super) async fn run(raft: Raft, core: Arc<Core>) {
             _ = rounds.tick() => {}
         }
         let round = async {
-            raft.0.connections.keep(&core.peers());
             raft.trim(&core, &mut trimming).await;
             core.comparison.take_digest().await;
             raft.look_for_others(&core, &mut missing).await;
@@ -87,6 +87,11 @@ impl Raft {
         let state = self.0.state.borrow().clone();
         let settings = &self.0.settings;
         if state.cluster_id().is_empty() || !core.peers().contains_key(&core.node) {
+            return Ok(());
+        }
+        // A controller that the leader does not replicate to would never see its record, and would
+        // write it again in every round.
+        if silence(core) > settings.timing.election_most {
             return Ok(());
         }
         let own = Member {
@@ -127,7 +132,7 @@ impl Raft {
         }
         self.finish_change(core).await?;
         self.promote(core, duties).await?;
-        self.follow_addresses(core, &state).await?;
+        self.record_addresses(core, &state).await?;
         self.forget_strangers(core, &state, duties).await?;
         self.raise_level(core, &state, duties).await?;
         if duties
@@ -193,29 +198,6 @@ impl Raft {
                 "promoted a controller to voter"
             );
             return Ok(());
-        }
-        Ok(())
-    }
-
-    /// A member that moved is called at its new address.
-    async fn follow_addresses(&self, core: &Core, state: &State) -> Result<(), MembersError> {
-        for (id, peer) in core.peers() {
-            let Some(member) = state.members().get(&id) else {
-                continue;
-            };
-            if member.peer_address == peer.address || member.directory != peer.directory {
-                continue;
-            }
-            let moved = Peer {
-                address: member.peer_address.clone(),
-                ..peer
-            };
-            change_membership(
-                core,
-                ChangeMembers::SetNodes(BTreeMap::from([(id, moved)])),
-                true,
-            )
-            .await?;
         }
         Ok(())
     }

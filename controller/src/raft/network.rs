@@ -1,8 +1,8 @@
 //! Calls to other controllers: a connection each for entries, heartbeats, snapshots and everything else, so that none waits for another.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -21,6 +21,7 @@ use tonic::{Code, Request, Response, Status};
 use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_client::PeerClient;
 
+use super::addresses::AddressBook;
 use super::machine::SnapshotData;
 use super::types::{NodeId, Peer, Types, Vote};
 use super::wire::{self, WireError};
@@ -77,6 +78,7 @@ impl Sender {
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
     connector: Connector,
+    addresses: Arc<Mutex<AddressBook>>,
     pub(super) channels: Arc<Mutex<HashMap<(String, Purpose), Channel>>>,
 }
 
@@ -85,6 +87,7 @@ impl Connections {
         let name = ServerName::try_from(SERVER_NAME).expect("a constant DNS name");
         Self {
             connector: Connector::new(tls, name),
+            addresses: Arc::default(),
             channels: Arc::default(),
         }
     }
@@ -110,10 +113,26 @@ impl Connections {
             .max_encoding_message_size(LARGEST_MESSAGE))
     }
 
-    /// Forgets those to addresses that no member has any more.
-    pub(super) fn keep(&self, members: &BTreeMap<NodeId, Peer>) {
+    /// Returns the client for a member's current address. Must be called like `client`.
+    pub(super) fn member(
+        &self,
+        peer: &Peer,
+        purpose: Purpose,
+    ) -> Result<PeerClient<Channel>, String> {
+        let address = self.addresses().address_of(peer);
+        self.client(&address, purpose)
+    }
+
+    /// Locks the members' addresses.
+    pub(super) fn addresses(&self) -> MutexGuard<'_, AddressBook> {
+        self.addresses.lock().expect("held for look-ups only")
+    }
+
+    /// Closes the connections to addresses that no member has.
+    pub(super) fn close_unused(&self) {
+        let used = self.addresses().current();
         let mut channels = self.channels.lock().expect("held for look-ups only");
-        channels.retain(|(address, _), _| members.values().any(|peer| peer.address == *address));
+        channels.retain(|(address, _), _| used.contains(address));
     }
 
     fn connect(&self, address: &str) -> Result<Channel, String> {
@@ -192,7 +211,7 @@ impl Network {
 
 impl PeerNetwork {
     fn client(&self, purpose: Purpose) -> Result<PeerClient<Channel>, RPCError<Types>> {
-        let made = self.network.connections.client(&self.peer.address, purpose);
+        let made = self.network.connections.member(&self.peer, purpose);
         made.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
     }
 

@@ -278,6 +278,10 @@ impl Peer for Service {
             );
             return Err(Status::failed_precondition(text));
         }
+        let connections = &self.raft.0.connections;
+        connections
+            .addresses()
+            .announce(&hello.directory, &hello.peer_address);
         let core = self.raft.core();
         if let Some(core) = &core {
             self.raft.0.held.look(&core.metrics());

@@ -8,6 +8,7 @@ mod comparison;
 mod conformance;
 mod level;
 mod membership;
+mod moves;
 mod port;
 mod reads;
 mod recovery;

@@ -34,6 +34,7 @@ mod pressure;
 mod recovery;
 mod redirected;
 mod refusals;
+mod relocation;
 mod retries;
 mod revocation;
 mod rollouts;
