@@ -124,8 +124,9 @@ async fn warning_is_a_log_level_and_a_typo_is_rejected() -> anyhow::Result<()> {
         "warn"
     );
 
-    // The outbound listener warns about a connection that was not redirected to it.
-    let _direct = tokio::net::TcpStream::connect(sidecar.outbound).await?;
+    // The outbound listener warns about a connection that was not redirected to it. It resets
+    // the connection, possibly before `connect` returns.
+    let _direct = tokio::net::TcpStream::connect(sidecar.outbound).await;
     check_logs_only_warnings(sidecar.process.as_ref(), "direct connection").await?;
 
     // The controller warns about a join token that is used a second time.
