@@ -15,7 +15,7 @@ use crate::members::{is_refused, is_voter};
 /// Healing takes about two seconds on an idle machine.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Gives stopped controllers another IP address for their peer port, and updates everyone's `peers`.
+/// Moves the peer ports of stopped controllers to another IP address, and updates all `peers`.
 fn relocate(cluster: &mut Cluster, moved: &[usize]) -> anyhow::Result<()> {
     for &index in moved {
         let address = SocketAddr::from(([127, 0, 0, 2], ports::free().port()));
