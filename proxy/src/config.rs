@@ -24,7 +24,7 @@ pub use probes::{ContainerProbe, HttpQuestion, ProbeKind, Question, Scheme};
 pub use problems::{InvalidConfig, Problem};
 pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
 pub use users::Users;
-pub use values::{Egress, HostPort, Label, LogFormat, Protocol, Redirection, Subdomain, duration};
+pub use values::{Egress, HostPort, Label, LogFormat, Protocol, Redirection, Subdomain};
 pub use workload::{Port, Workload};
 
 use fields::Fields;

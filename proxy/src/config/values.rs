@@ -254,13 +254,8 @@ impl FromStr for Span {
     type Err = DurationError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        duration(text).map(Self)
+        xds_api::duration::parse(text).map(Self)
     }
-}
-
-/// Parses a duration in the syntax of the configuration.
-pub fn duration(text: &str) -> Result<Duration, DurationError> {
-    xds_api::duration::parse(text)
 }
 
 /// Writes a duration so that it can be read again.

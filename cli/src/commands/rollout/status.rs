@@ -17,8 +17,14 @@ const PAUSE: Duration = Duration::from_millis(250);
 #[serde(tag = "state", rename_all = "camelCase")]
 enum Progress {
     None,
-    InProgress { id: u64, share: u32 },
-    Finished { id: u64 },
+    #[serde(rename = "inProgress")]
+    Running {
+        id: u64,
+        share: u32,
+    },
+    Finished {
+        id: u64,
+    },
 }
 
 /// Reports the rollout. If `watch`, first waits for its end, for at most `limit` if that is not 0.
@@ -30,9 +36,7 @@ pub(super) async fn run(
 ) -> Outcome {
     let progress = match (current(cluster).await?, limit) {
         ((_, None), _) => Progress::None,
-        ((_, Some(api::Rollout { id, share, .. })), _) if !watch => {
-            Progress::InProgress { id, share }
-        }
+        ((_, Some(api::Rollout { id, share, .. })), _) if !watch => Progress::Running { id, share },
         ((index, Some(rollout)), None | Some(Duration::ZERO)) => {
             follow(index, &rollout, cluster).await?
         }
@@ -46,7 +50,7 @@ pub(super) async fn run(
     };
     printer.text(&progress, || match progress {
         Progress::None => "no rollout in progress\n".to_owned(),
-        Progress::InProgress { id, share } => format!("rollout {id} is at {share}%\n"),
+        Progress::Running { id, share } => format!("rollout {id} is at {share}%\n"),
         Progress::Finished { id } => format!("rollout {id} finished\n"),
     })
 }

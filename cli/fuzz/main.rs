@@ -1,0 +1,6 @@
+//! Fuzzes the template renderer. `make fuzz` runs it.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    maille::chart::render_template(input).ok();
+});
