@@ -28,7 +28,7 @@ async fn the_quickstart_works() -> anyhow::Result<()> {
     let blocks = blocks.filter(|block| block.section == "quickstart");
     let script: String = blocks.map(|block| block.text.as_str()).collect();
     for _ in 0..tier::short_or_full(1, 20) {
-        check(&script, &["HTTP/1.1 200 OK", "shop/api:80  100.00%"]).await?;
+        check(&script, &["HTTP/1.0 200 OK", "shop/api:80  100.00%"]).await?;
     }
     Ok(())
 }
@@ -39,10 +39,10 @@ async fn the_host_tutorial_works() -> anyhow::Result<()> {
     let blocks = tutorial.blocks_in("sh");
     let script: String = blocks.map(|block| block.text.as_str()).collect();
     let expected = [
-        "HTTP/1.1 200 OK",
+        "HTTP/1.0 200 OK",
         "shop/api:80  100.00%",
         "HTTP/1.1 403 Forbidden",
-        "HTTP/1.1 200 OK",
+        "HTTP/1.0 200 OK",
     ];
     check(&script, &expected).await
 }
@@ -79,6 +79,10 @@ async fn check(script: &str, expected: &[&str]) -> anyhow::Result<()> {
     let output = shell.log();
     ensure!(status.success(), "a command failed:\n{output}");
     ensure!(!output.contains("FAILED"), "a check failed:\n{output}");
+    ensure!(
+        !output.contains("has not reported"),
+        "a check did not wait:\n{output}"
+    );
     let mut rest = output.as_str();
     for text in expected {
         let found = rest.split_once(text);

@@ -1,5 +1,7 @@
 //! The checks that every mesh has. They query only the controllers.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use tokio::time::Instant;
 use tonic::Status;
@@ -13,6 +15,8 @@ use crate::printer::counted;
 
 /// A root that expires within this time must be rotated now.
 const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;
+/// A new member writes its record within a second or two.
+const DESCRIPTION_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the checks. `namespace` limits the check of Services.
 pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<Finding> {
@@ -25,7 +29,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         add_unknown(&mut checks, Scope::Mesh, "no controller responded");
         return checks;
     };
-    let gap = match cluster.members().await {
+    let gap = match described_members(cluster).await {
         Ok(response) => {
             checks.extend(members::findings(&response, &survey));
             survey.gap(&response.members)
@@ -56,6 +60,19 @@ async fn authority_after_bootstrap(cluster: &Cluster) -> Result<api::AuthorityRe
         let authority = cluster.authority().await?;
         if !authority.issuers.is_empty() || Instant::now() >= deadline {
             return Ok(authority);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Lists the members. One that has just joined gets a moment to write its name and version.
+async fn described_members(cluster: &Cluster) -> Result<api::MembersResponse, Status> {
+    let deadline = Instant::now() + DESCRIPTION_LIMIT;
+    loop {
+        let response = cluster.members().await?;
+        let is_described = response.members.iter().all(|one| !one.name.is_empty());
+        if is_described || Instant::now() >= deadline {
+            return Ok(response);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

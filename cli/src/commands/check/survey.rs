@@ -72,7 +72,10 @@ impl Survey {
     /// Says which controllers the survey does not cover, if any.
     pub(super) fn gap(&self, members: &[api::Member]) -> Option<String> {
         let is_covered = |name: &&str| self.controllers.iter().any(|one| one.name == *name);
-        let names = members.iter().map(|member| member.name.as_str());
+        let names = members.iter().map(|member| match member.name.as_str() {
+            "" => "a new member",
+            name => name,
+        });
         let missing: Vec<&str> = names.filter(|name| !is_covered(name)).collect();
         match (missing.join(", "), self.errors.is_empty()) {
             (missing, true) if missing.is_empty() => None,
