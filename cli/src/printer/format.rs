@@ -61,7 +61,7 @@ impl TypedValueParser for FormatParser {
 
 fn parse(text: &str) -> Result<Format, String> {
     if let Some(template) = text.strip_prefix(JSONPATH) {
-        // A process has one template, and needs it until it exits. Leaking it keeps `Format` `Copy`.
+        // The process needs its one template until it exits. Leaking it keeps `Format` `Copy`.
         return Ok(Format::JsonPath(Box::leak(Box::new(template.parse()?))));
     }
     match FORMATS.iter().find(|(_, name, _)| *name == text) {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::node::Position;
 
-/// The errors, or the warnings, of one input. Nobody reads more, and each one takes memory.
+/// The errors, or the warnings, of one input. More would not help, and each takes memory.
 pub(super) const MAX_PROBLEMS: usize = 1_000;
 /// The length of a message, a path or a file name. All three can repeat input of any length.
 const MAX_TEXT_BYTES: usize = 1_024;

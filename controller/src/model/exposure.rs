@@ -89,8 +89,8 @@ impl Instance {
 impl Mesh {
     /// Returns the Service and its port that a connection to `at` is meant for.
     ///
-    /// Any namespace can claim any external IP, so virtual IPs, cluster IPs and the addresses of
-    /// meshed pods take precedence.
+    /// Any namespace can claim any external IP, so virtual IPs, cluster IPs, node ports and the
+    /// addresses of meshed pods take precedence.
     pub fn service_at(&self, at: SocketAddr) -> Option<(&Name, u16)> {
         if let Some(service) = self.vip_owner(&at.ip()) {
             return Some((service, at.port()));
@@ -98,7 +98,7 @@ impl Mesh {
         if self.level < KUBE_PROXY_LEVEL {
             return None;
         }
-        let exposed = self.at_external_ip(at).or_else(|| self.at_node_port(at))?;
+        let exposed = self.at_node_port(at).or_else(|| self.at_external_ip(at))?;
         let pod = self.pod_at(&at.ip());
         let is_meshed_pod = pod.is_some_and(|pod| pod.instance.mesh() != MeshMode::None);
         (!is_meshed_pod).then_some(exposed)

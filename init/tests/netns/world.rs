@@ -135,7 +135,7 @@ impl World {
         pid
     }
 
-    /// Returns the wrapper that runs a program here with this user and group ID, as the pod sees them.
+    /// Returns the wrapper that runs a program here with this user and group ID of the pod.
     pub(crate) fn as_user(&self, id: u32) -> String {
         let enter = self
             .user_namespace

@@ -28,7 +28,7 @@ use tokio_rustls::TlsStream;
 /// keep-alive timeout fails, and cannot be told from one that was processed. No common server has
 /// a timeout below a second.
 const APPLICATION_IDLE: Duration = Duration::from_millis(500);
-/// The same for a proxy, which keeps connections for an hour, and where a new one costs a handshake.
+/// The same for a proxy, which keeps connections for an hour. A new one costs a handshake.
 const PROXY_IDLE: Duration = Duration::from_secs(50);
 /// How long an HTTP/2 request that rarely has a body waits for one. Go's client waits as long.
 const BODY_START: Duration = Duration::from_millis(200);

@@ -45,7 +45,7 @@ struct Paths {
 }
 
 impl Paths {
-    /// Two sidecars, only the server's, and only the client's, for a declared and an undeclared port.
+    /// Both sidecars and each one alone, for a declared and an undeclared port.
     async fn to(application: SocketAddr, declared: Protocol) -> Self {
         let (mut addresses, mut pairs) = (Vec::new(), Vec::new());
         for protocol in [declared, Protocol::Detect] {

@@ -1,7 +1,7 @@
 //! The sending half of a stream, which knows when its data has left.
 //!
-//! `h2` discards the queued frames of a stream that is reset. To deliver them before the reset, each
-//! frame holds a guard, which `h2` drops when it has written the frame.
+//! `h2` discards the queued frames of a stream that is reset. To deliver them before the reset,
+//! each frame holds a guard, which `h2` drops when it has written the frame.
 
 use bytes::Bytes;
 use h2::{Reason, SendStream};

@@ -192,8 +192,8 @@ impl Following {
         }
     }
 
-    /// Repeats the current SETTINGS, which the peer must acknowledge. This is a liveness probe that,
-    /// unlike PING, gRPC servers do not punish (`too_many_pings`).
+    /// Repeats the current SETTINGS, which the peer must acknowledge. Unlike PING, this probe
+    /// is not punished by gRPC servers (`too_many_pings`).
     pub(super) fn resend_settings(&self, connection: &mut impl Windows) {
         // An error means that the last SETTINGS are still unacknowledged, and serve as the probe.
         connection.set_streams(self.streams()).ok();

@@ -16,7 +16,7 @@ pub(super) struct ImplicitObject {
     pub(super) name: Name,
     json: Arc<str>,
     changed_at: u64,
-    /// Empty, because nobody wrote the object.
+    /// Empty, because the object was never applied.
     author: Arc<str>,
 }
 

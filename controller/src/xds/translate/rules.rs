@@ -201,7 +201,8 @@ fn scope(
     }
 }
 
-/// The workload's ports behind a service; `None` where the service does not select it.
+/// Returns the workload's ports behind a Service, or `None` if the Service neither selects the
+/// workload nor lists it in an EndpointSlice.
 fn targeted(
     mesh: &Mesh,
     workload: &Name,
@@ -210,13 +211,18 @@ fn targeted(
 ) -> Option<BTreeSet<u16>> {
     let service = Name::new(workload.namespace.as_str(), target.name.as_str());
     let spec = &mesh.services().get(&service)?.object.spec;
-    if !selects(&spec.selector, labels) {
-        return None;
+    let is_meant = |port: &ServicePort| target.port.is_none_or(|number| number == port.port);
+    let mut found = selects(&spec.selector, labels).then(|| {
+        let ports = spec.ports.iter().filter(|port| is_meant(port));
+        let ports = ports.filter_map(|port| target_port(mesh, workload, port));
+        ports.collect::<BTreeSet<_>>()
+    });
+    for listed in mesh.slice_ports(workload) {
+        if *listed.service == service && is_meant(listed.port) {
+            found.get_or_insert_default().insert(listed.target);
+        }
     }
-    let meant = |port: &&ServicePort| target.port.is_none_or(|number| number == port.port);
-    let ports = spec.ports.iter().filter(meant);
-    let ports = ports.filter_map(|port| target_port(mesh, workload, port));
-    Some(ports.collect())
+    found
 }
 
 /// Where a port of a service that selects a workload leads there.

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 const READINESS: &str = "/probe/app/readiness";
 const LONG: Duration = Duration::from_secs(30);
-/// Stands in for the pod's address. A server that is bound to 127.0.0.1 is not reachable at it.
+/// Represents the pod's address. A server that is bound to 127.0.0.1 is not reachable at it.
 const POD: [u8; 4] = [127, 0, 0, 7];
 
 fn probes(question: Question, timeout: Duration) -> Probes {

@@ -104,7 +104,7 @@ pub(super) fn numbered_pod(number: u8) -> Instance {
     }
 }
 
-/// Returns the endpoint `listed-<number>` of `shop/web` at `10.0.0.<number>`, from an EndpointSlice.
+/// Returns the EndpointSlice endpoint `listed-<number>` of `shop/web`, at `10.0.0.<number>`.
 pub(super) fn listed(number: u8, port: u32, health: Health) -> Instance {
     Instance {
         name: Name::new("shop", format!("listed-{number}")),

@@ -75,6 +75,16 @@ fn a_node_port_leads_to_its_service_at_the_addresses_of_nodes() {
         json!({"exposure": {"nodePorts": {"30080": 80}}}),
     );
     check(&mesh, "10.99.0.1:30080", Some("web:80"));
+    let claim = json!({"addresses": ["10.99.0.1"]});
+    let claim = json!({"exposure": claim, "ports": [{"port": 30080}]});
+    let mut claimed = CachedMesh::new();
+    claimed.put_pods([on_node(1)]);
+    claimed.put_service(
+        "shop/web",
+        json!({"exposure": {"nodePorts": {"30080": 80}}}),
+    );
+    claimed.put_service("bank/db", claim);
+    assert_eq!(destination(&claimed, "10.99.0.1:30080").unwrap(), "web:80");
     check(&mesh, "10.99.0.1:80", None);
     check(&mesh, "10.99.0.2:30080", None);
     mesh.put_pods([on_node(2)]);

@@ -138,3 +138,17 @@ fn only_a_slice_in_the_servers_namespace_makes_a_port_opaque() {
     mesh.put_service("shop/web", json!({"selector": {"app": "other"}}));
     check(&mesh, false);
 }
+
+#[test]
+fn a_policy_for_a_service_covers_the_pods_that_its_slices_list() {
+    let mut unselecting = declaring("tcp");
+    unselecting["selector"] = json!({"app": "other"});
+    let mut mesh = with_server();
+    mesh.put_service("shop/web", unselecting);
+    mesh.put_pods([listed(1, 8080, Health::Healthy)]);
+    check(&mesh, true);
+    let rules = json!([{"to": [{"paths": ["/admin"]}]}]);
+    let policy = json!({"targetRef": {"name": "web"}, "action": "Deny", "rules": rules});
+    mesh.put(Kind::AuthorizationPolicy, "shop/rule", policy);
+    check(&mesh, false);
+}
