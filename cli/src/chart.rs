@@ -8,6 +8,7 @@ mod values;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use xds_api::log_filter;
 
 use crate::failure::{Exit, Failure, Outcome, Place};
 use crate::template::Templates;
@@ -119,7 +120,14 @@ impl Chart {
     fn checked(&self, given: &Value) -> Outcome<Value> {
         let values = values::settled(overlay(self.values("values.yaml")?, given.clone()));
         let schema = self.values("values.schema.json")?;
-        let problems = schema::check(&schema, &values);
+        let mut problems = schema::check(&schema, &values);
+        // JSON Schema cannot describe a log filter.
+        if let Some(Err(error)) = values["log"]["level"].as_str().map(log_filter::normalize) {
+            problems.push(schema::Problem {
+                path: "log.level".to_owned(),
+                message: error.to_string(),
+            });
+        }
         if problems.is_empty() {
             return Ok(values);
         }

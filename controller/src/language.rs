@@ -48,6 +48,9 @@ pub struct Reading {
     pub warnings: Vec<Problem>,
     /// The number of objects that do not concern the mesh. Each has a warning.
     pub skipped: usize,
+    /// The skipped objects of the mesh's own kinds. An earlier version of one may be stored.
+    /// The namespace is empty where the document has none.
+    pub skipped_keys: Vec<ObjectKey>,
     /// The memory of the parsed documents, in bytes.
     pub memory: usize,
 }

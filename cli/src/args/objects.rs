@@ -43,7 +43,11 @@ impl Scope {
             true => "",
             false => "; use -A to search all namespaces",
         };
-        format!("nothing found in {}{more}", self.place())
+        match self.place() {
+            // With `--filename`, the files name the namespaces.
+            "" => "nothing found".to_owned(),
+            place => format!("nothing found in {place}{more}"),
+        }
     }
 }
 

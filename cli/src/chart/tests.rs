@@ -285,6 +285,7 @@ fn a_wrong_value_is_refused_with_its_path_and_what_is_allowed() {
         assert!(place.starts_with(&format!("values: {expected}")), "{place}");
     };
     check(json!({"replicas": 2}), "replicas: 2 is not one of 1, 3, 5");
+    check(json!({"log": {"level": "wraning"}}), "log.level: ");
     check(
         json!({"image": {"tga": "x"}}),
         "image.tga: unknown value; valid keys are pullPolicy, pullSecrets, registry, tag",

@@ -38,6 +38,8 @@ pub(super) struct Plan {
     pub(super) write: WriteObjects,
     pub(super) warnings: Vec<String>,
     written: Vec<Written>,
+    /// The objects of mesh kinds that the documents define but the mesh skips.
+    pub(super) skipped: Vec<ObjectKey>,
     /// The memory of the parsed documents, in bytes.
     pub(super) memory: usize,
     /// That memory's share of the budget of all requests.
@@ -68,6 +70,7 @@ pub(super) fn puts(documents: &[api::Document], namespace: &str) -> Result<Plan,
         write,
         warnings: reading.warnings.iter().map(ToString::to_string).collect(),
         written: reading.objects,
+        skipped: reading.skipped_keys,
         memory: reading.memory,
         permit: None,
     })
@@ -96,9 +99,11 @@ pub(super) fn deletes(request: &api::DeleteRequest) -> Result<Plan, Status> {
     // What a document says is of no matter here, but one that is wrong may name something else than is meant.
     let reading = read(&request.documents, &request.namespace)?;
     let keys = reading.objects.iter().map(|written| written.key.clone());
+    let keys = keys.chain(reading.skipped_keys.iter().cloned()).collect();
     Ok(Plan {
         memory: reading.memory,
-        ..deletion(keys.collect(), reading.objects)
+        skipped: reading.skipped_keys,
+        ..deletion(keys, reading.objects)
     })
 }
 
@@ -118,6 +123,7 @@ fn deletion(keys: Vec<ObjectKey>, written: Vec<Written>) -> Plan {
         write,
         warnings: Vec::new(),
         written,
+        skipped: Vec::new(),
         memory: 0,
         permit: None,
     }
@@ -145,6 +151,13 @@ fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status>
             "the input contains no objects; check the file",
         ));
     }
+    let mut seen: BTreeSet<_> = reading.objects.iter().map(|one| one.key.clone()).collect();
+    reading.skipped_keys.retain_mut(|key| {
+        if key.name.namespace.is_empty() {
+            key.name = place(key.kind(), namespace, &key.name.name);
+        }
+        (namespace.is_empty() || key.name.namespace == namespace) && seen.insert(key.clone())
+    });
     Ok(reading)
 }
 

@@ -1,6 +1,6 @@
 //! Apply, get and delete: the mesh's objects over the admin API.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tonic::{Status, async_trait};
@@ -9,7 +9,7 @@ use xds_api::generated::maille::v1 as api;
 use super::{
     Author, Objects, budget,
     documents::{self, Plan},
-    view,
+    rights, view,
 };
 use crate::{
     agreement::{Agreement, AgreementError},
@@ -113,6 +113,16 @@ impl Objects for MeshObjects {
         }
         let mut warnings = plan.warnings.clone();
         warnings.extend(plan.differences(state.mesh()));
+        for key in &plan.skipped {
+            // Only a caller who may delete the object learns that it exists.
+            let right = rights::delete(key.kind());
+            if state.mesh().stored(key).is_some() && author.must_with(key, right).await.is_ok() {
+                warnings.push(format!(
+                    "the stored version of the skipped {key} stays in effect; \
+                     remove it with `maille delete`"
+                ));
+            }
+        }
         Ok(api::ApplyResponse {
             index: applied.index,
             results: documents::results(&applied),
@@ -145,12 +155,15 @@ impl Objects for MeshObjects {
         let (dry_run, ignore_not_found) = (request.dry_run, request.ignore_not_found);
         let memory = budget::reserve(&request.documents).await?;
         let mut plan = memory.plan(move || documents::deletes(&request)).await?;
-        if ignore_not_found {
+        if ignore_not_found || !plan.skipped.is_empty() {
             // Authorize first, so that the response does not reveal which objects exist.
             plan.check(author).await?;
             let state = self.agreement.read().await?;
-            let deletes = &mut plan.write.deletes;
-            deletes.retain(|delete| state.mesh().stored(&delete.key).is_some());
+            let skipped: BTreeSet<_> = plan.skipped.iter().collect();
+            plan.write.deletes.retain(|delete| {
+                let is_optional = ignore_not_found || skipped.contains(&delete.key);
+                !is_optional || state.mesh().stored(&delete.key).is_some()
+            });
         }
         let applied = self
             .write(

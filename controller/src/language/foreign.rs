@@ -50,8 +50,8 @@ pub(super) fn is_foreign(api_version: &str, kind: &str) -> bool {
     if GROUPS.iter().any(|(known, _)| *known == group) {
         return kinds(api_version).any(|known| known == kind);
     }
-    let is_ours = |ours: &Kind| self::group(ours.api_version()) == group;
-    group.contains('.') && !Kind::ALL.iter().any(is_ours)
+    // `maille.io` is a misspelling of our group, not another project.
+    group.contains('.') && !group.split('.').any(|label| label == "maille")
 }
 
 /// Returns the foreign kinds that are known in the group of an API version.

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use xds_api::yaml::{self, Budget, ErrorKind};
 
 use super::{
-    Problem, Reading, Written, document, key, list,
+    Problem, Reading, Written, document,
+    foreign::is_foreign,
+    key, list,
     node::Node,
     normalize::Skip,
     problem::{Findings, MAX_PROBLEMS, clip},
 };
-use crate::model::{ObjectKey, limits::OBJECTS_PER_WRITE};
+use crate::model::{Kind, Name, ObjectKey, limits::OBJECTS_PER_WRITE};
 
 /// Reads files, each given as its name and its text.
 pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Reading {
@@ -76,6 +78,7 @@ impl Collector {
                 findings.warnings.clear();
                 findings.warning(node.position, "", message);
                 self.reading.skipped += 1;
+                self.reading.skipped_keys.extend(skipped_key(&node));
             }
         }
         for error in findings.errors {
@@ -128,6 +131,18 @@ impl Collector {
             warnings.push(warning);
         }
     }
+}
+
+/// Returns the key of a skipped object of a mesh kind.
+fn skipped_key(object: &Node) -> Option<ObjectKey> {
+    let (version, name) = (
+        object.get("apiVersion")?.text()?,
+        object.get("kind")?.text()?,
+    );
+    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name)?;
+    let field = |name| object.get("metadata")?.get(name)?.text();
+    let name = Name::new(field("namespace").unwrap_or_default(), field("name")?);
+    (!is_foreign(version, kind.name())).then(|| ObjectKey::new(kind, name))
 }
 
 /// Names an object that was not validated, such as `Deployment shop/web`.

@@ -366,3 +366,35 @@ async fn get_finds_by_any_usual_name() {
         "{unknown:?}"
     );
 }
+
+#[tokio::test]
+async fn a_skipped_service_with_a_stored_version_is_reported_and_can_be_deleted() {
+    let web = |spec| format!("{{apiVersion: v1, kind: Service, metadata: {{name: web}}, {spec}}}");
+    let alias = web("spec: {type: ExternalName, externalName: example.com}");
+    let bench = Bench::new();
+    let delete = async || {
+        let request = api::DeleteRequest {
+            documents: vec![api::Document {
+                file: "mesh.yaml".to_owned(),
+                text: alias.clone(),
+            }],
+            ..api::DeleteRequest::default()
+        };
+        let response = bench.objects.delete(&bench.author, request).await;
+        outcomes(&response.unwrap().results)
+    };
+    assert_eq!(bench.apply(&alias).await.unwrap().warnings.len(), 1);
+    assert!(delete().await.is_empty());
+
+    bench
+        .apply(&web("spec: {ports: [{port: 80}]}"))
+        .await
+        .unwrap();
+    let warnings = bench.apply(&alias).await.unwrap().warnings;
+    let expected = "the stored version of the skipped Service default/web stays in effect";
+    assert!(
+        warnings.last().unwrap().starts_with(expected),
+        "{warnings:?}"
+    );
+    assert_eq!(delete().await, ["Service/web Deleted"]);
+}

@@ -149,6 +149,10 @@ fn misspellings_are_still_errors() {
         ),
         (ours("TrafficPolcy", "{}"), "did you mean `TrafficPolicy`?"),
         (
+            ours("AuthorizationPolcy", "{}").replace("maille.dev", "maille.io"),
+            "did you mean `AuthorizationPolicy`?",
+        ),
+        (
             ours("AuthorizationPolicy", "{}").replace("maille.dev", "security.istio.io"),
             "requires apiVersion",
         ),
