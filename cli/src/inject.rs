@@ -59,7 +59,7 @@ pub fn change(text: &str, wish: Wish) -> Result<(String, Vec<Done>), InjectError
     let mut current = text.to_owned();
     for _ in 0..MAX_PASSES {
         let mut pass = Pass::new(&current);
-        let mut budget = Budget::for_input(current.len());
+        let mut budget = Budget::for_filter(current.len());
         for (index, document) in yaml::parse(&current, &mut budget).enumerate() {
             pass.edit(index, &document?, wish);
         }

@@ -1,6 +1,7 @@
 //! What the planes of Maille say to each other.
 //!
-//! Absent: TLS, the mesh, and IO except for `stderr` and `yaml::read`. The conversation's two halves are pure state machines; controller and proxy add the rest.
+//! The xDS client and server are pure state machines; the controller and the proxy add TLS and I/O.
+//! Only `stderr` and `yaml::read` perform I/O here.
 
 pub mod duration;
 pub mod generated;

@@ -27,7 +27,7 @@ pub(super) fn only_annotations_differ(
 }
 
 fn documents(text: &str) -> Result<Value, yaml::Error> {
-    yaml::parse(text, &mut Budget::for_input(text.len()))
+    yaml::parse(text, &mut Budget::for_filter(text.len()))
         .map(|document| Ok(document?.root.merged().to_json()))
         .collect()
 }

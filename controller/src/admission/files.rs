@@ -103,7 +103,7 @@ struct Document {
 }
 
 fn read(text: &str) -> Result<Vec<Document>, FileError> {
-    let mut budget = Budget::for_input(text.len());
+    let mut budget = Budget::for_filter(text.len());
     let read = |(index, document): (usize, Result<yaml::Document, yaml::Error>)| {
         let document = document.map_err(|error| FileError::Unreadable {
             number: index + 1,

@@ -56,6 +56,9 @@ impl Kubernetes {
             ),
             // Some tests have nodes without a kubelet: after a minute all of their pods would not be ready any more.
             ("node-startup-grace-period", "1h"),
+            // Without leader election it outlives an outage of the API server, sees the node's old
+            // lease, and marks every pod as not ready. A real one restarts and waits for the nodes.
+            ("node-monitor-grace-period", "1h"),
             // By default it paces itself so much that the first service account takes six seconds.
             ("kube-api-qps", "300"),
             ("kube-api-burst", "600"),

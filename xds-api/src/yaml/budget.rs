@@ -26,11 +26,17 @@ pub struct Budget {
 impl Budget {
     /// Returns the budget of an input of this many bytes, in one file or several.
     pub fn for_input(bytes: usize) -> Self {
+        let limit = Self::for_filter(bytes).limit.min(MAX_MEMORY_BYTES);
+        Self { limit, used: 0 }
+    }
+
+    /// Returns the budget of a local filter such as `inject`, which may read a cluster's pods.
+    ///
+    /// It bounds the expansion of aliases, but admits every input without them.
+    pub fn for_filter(bytes: usize) -> Self {
         let scaled = bytes.saturating_mul(BYTES_PER_INPUT_BYTE);
-        Self {
-            limit: scaled.saturating_add(BASE_BYTES).min(MAX_MEMORY_BYTES),
-            used: 0,
-        }
+        let limit = scaled.saturating_add(BASE_BYTES);
+        Self { limit, used: 0 }
     }
 
     /// Returns the whole budget, in bytes.
