@@ -345,7 +345,7 @@ impl Cluster {
     pub async fn ready(&mut self) -> anyhow::Result<usize> {
         let what = "every controller follows one leader and has applied all";
         let limit = FOUNDING_LIMIT;
-        let name = wait::until(what, limit, async || {
+        wait::until(what, limit, async || {
             let all = self.statuses().await?;
             let committed = all
                 .iter()
@@ -366,14 +366,11 @@ impl Cluster {
                 let answer = client::get(health, "/ready").await?;
                 ensure!(answer.status == 200, "/ready answers: {}", answer.body);
             }
-            Ok::<_, anyhow::Error>(leader)
+            // A founding leader is reported by its node ID until its name has been applied.
+            let index = self.controllers.iter().position(|one| one.name == leader);
+            index.with_context(|| format!("the leader `{leader}` is not one of these controllers"))
         })
-        .await?;
-        let index = self
-            .controllers
-            .iter()
-            .position(|controller| controller.name == name);
-        index.with_context(|| format!("`{name}` leads and is none of ours"))
+        .await
     }
 
     /// Waits until all that run have the same mesh at the same index; answers the hash.

@@ -200,17 +200,14 @@ fn lookup<'a>(
     };
     let spec = &entry.object.spec;
     if let Some(port) = reference.port.filter(|port| spec.port(*port).is_none()) {
-        let missing = match port {
-            // It was asked for by its name.
-            0 => "such port".to_owned(),
-            port => format!("port {port}"),
+        let (field, missing, ports) = match port {
+            // The port was referred to by its name.
+            0 => ("sectionName", "such port".to_owned(), named_port_list(spec)),
+            port => ("port", format!("port {port}"), port_list(spec)),
         };
-        let message = format!(
-            "Service {} has no {missing}; it has {}",
-            reference.service,
-            port_list(spec)
-        );
-        return Err((format!("{}.port", reference.path), message));
+        let service = &reference.service;
+        let message = format!("Service {service} has no {missing}; it has {ports}");
+        return Err((format!("{}.{field}", reference.path), message));
     }
     Ok(&entry.object)
 }
@@ -291,6 +288,15 @@ fn port_list(spec: &ServiceSpec) -> String {
         .iter()
         .map(|port| port.port.to_string())
         .collect();
+    ports.join(", ")
+}
+
+fn named_port_list(spec: &ServiceSpec) -> String {
+    let describe = |port: &ServicePort| match port.name.as_str() {
+        "" => format!("{} without a name", port.port),
+        name => format!("`{name}` ({})", port.port),
+    };
+    let ports: Vec<String> = spec.ports.iter().map(describe).collect();
     ports.join(", ")
 }
 

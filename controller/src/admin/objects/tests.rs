@@ -398,3 +398,18 @@ async fn a_skipped_service_with_a_stored_version_is_reported_and_can_be_deleted(
     );
     assert_eq!(delete().await, ["Service/web Deleted"]);
 }
+
+#[tokio::test]
+async fn a_wrong_section_name_is_reported_with_the_names_of_the_ports() {
+    let text = "
+{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}]}}
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: HTTPRoute
+metadata: {name: web}
+spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
+";
+    let status = Bench::new().apply(text).await.unwrap_err();
+    let expected = "sectionName: Service default/web has no such port; it has `http` (80)";
+    assert!(status.message().ends_with(expected), "{status}");
+}
