@@ -4,20 +4,20 @@
 //! request says its names (`sotw` turns lists into differences), in what a response must hold, and in how it is told
 //! that something is not there. Neither clock nor IO is here; tests carry the numbers of our own list of xDS rules.
 
-mod answer;
-mod form;
-mod interest;
+mod response;
+mod variant;
+mod subscription;
 mod request;
 mod server;
-mod standing;
-mod types;
+mod resource_status;
+mod type_states;
 mod view;
 
-pub use form::Form;
-pub(crate) use interest::WILDCARD;
 pub(crate) use request::is_plain;
 pub use request::{Refusal, Request, Verdict};
+pub use resource_status::{Stand, Standing};
 pub use server::{Response, Server};
-pub use standing::{Stand, Standing};
-pub use types::Progress;
+pub(crate) use subscription::WILDCARD;
+pub use type_states::Progress;
+pub use variant::Form;
 pub use view::View;

@@ -12,7 +12,7 @@ pub mod lapsed;
 pub mod load_metrics;
 pub mod log_filter;
 
-mod liveness;
+mod convergence;
 pub mod mesh_version;
 pub mod no_proxy;
 pub mod pem;

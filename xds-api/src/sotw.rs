@@ -4,6 +4,6 @@
 //! new, and from there on the stream is the same machine as one of deltas. Absent: a client's half, for our own
 //! proxy speaks deltas.
 
-mod differences;
+mod to_delta;
 
 pub use crate::conversation::{Refusal, Request, Response, Server, Verdict, View};

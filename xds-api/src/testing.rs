@@ -8,12 +8,12 @@ use std::time::Duration;
 mod client;
 mod raw;
 mod server;
-mod talk;
+mod scripted_client;
 
 pub use client::FakeClient;
 pub use raw::RawStream;
+pub use scripted_client::{Heard, Talk};
 pub use server::FakeServer;
-pub use talk::{Heard, Talk};
 
 /// How many messages may wait on a stream: more than a test sends at once.
 const QUEUE: usize = 64;

@@ -18,11 +18,11 @@ const LINES: u64 = 40_000;
 const LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
-async fn a_program_goes_on_while_nobody_reads_and_says_later_how_much_was_lost() {
+async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
     if std::env::var_os(PROGRAM).is_some() {
         return say_much();
     }
-    let test = "a_program_goes_on_while_nobody_reads_and_says_later_how_much_was_lost";
+    let test = "stalled_reader_does_not_block_and_dropped_lines_are_reported";
     let mut program = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
         .env(PROGRAM, "")

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::answer::{Answer, Walk};
-use super::form::Form;
-use super::interest::{Due, InFlight, Interest, WILDCARD};
 use super::request::{MAX_NAMES, MAX_WAITING, Refusal, Request, Verdict, names};
-use super::types::{Progress, Types};
+use super::response::{Answer, Walk};
+use super::subscription::{Due, InFlight, Interest, WILDCARD};
+use super::type_states::{Progress, Types};
+use super::variant::Form;
 use super::view::View;
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::DeltaDiscoveryRequest;

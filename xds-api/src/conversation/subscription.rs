@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::form::Form;
+use super::variant::Form;
 use crate::resource::{Resource, Version};
 
 /// A name in a subscription that stands for everything.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::interest::{Due, Interest};
 use super::server::Server;
+use super::subscription::{Due, Interest};
 use crate::resource::Version;
 use crate::type_url::TypeUrl;
 

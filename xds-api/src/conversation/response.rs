@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::form::Form;
-use super::interest::{Due, Interest};
+use super::subscription::{Due, Interest};
+use super::variant::Form;
 use super::view::View;
 use crate::resource::Resource;
 use crate::type_url::TypeUrl;

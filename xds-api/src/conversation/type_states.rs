@@ -1,6 +1,6 @@
 //! All types of one stream.
 
-use super::interest::Interest;
+use super::subscription::Interest;
 use crate::type_url::TypeUrl;
 
 /// How far a client is with what there is for it of one type.
