@@ -2,23 +2,23 @@
 //!
 //! One file per family of calls. What they need of the parts below stands in small traits, so that this module names none of them.
 
-mod author;
+mod principal;
 mod authority;
 mod budget;
 mod client_status;
 mod cluster;
 mod documents;
-mod families;
+mod backends;
 mod health;
 mod listen;
 mod local;
-mod nodes;
+mod node_matcher;
 mod objects;
 mod revocations;
-mod rights;
+mod permissions;
 mod rollouts;
 mod rotation;
-mod shared_read;
+mod read_batcher;
 mod server;
 mod strict_ports;
 mod tokens;
@@ -27,12 +27,12 @@ mod unknown_identity;
 mod validate;
 mod view;
 
-pub use author::{Author, Callers};
+pub use backends::{Choice, ChunkStream, Clients, ClusterCalls, Objects, Sight};
 pub use client_status::ClientStatusService;
 pub use cluster::Cluster;
-pub use families::{Choice, ChunkStream, Clients, ClusterCalls, Objects, Sight};
 pub use listen::{Listening, Services, serve};
 pub use objects::{MeshObjects, ReadView, Reads};
+pub use principal::{Author, Callers};
 pub use server::{AdminService, Families};
 
 #[cfg(test)]

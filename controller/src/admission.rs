@@ -6,20 +6,20 @@
 
 mod conflicts;
 mod containers;
-mod edit;
+mod patch;
 mod envoy;
 mod events;
 mod files;
 mod inject;
-mod marks;
+mod annotations;
 mod order;
-mod original;
-mod pause;
+mod undo;
+mod pre_stop;
 mod probes;
 mod proxy_config;
 mod resources;
 mod review;
-mod room;
+mod limits;
 mod server;
 mod settings;
 mod skip;

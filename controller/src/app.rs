@@ -5,18 +5,18 @@ mod clients;
 mod commands;
 mod consensus;
 mod controller;
-mod cut_off;
-mod departure;
-mod engine;
+mod partition;
+mod shutdown;
+mod raft_options;
 mod failure;
 mod gauges;
 mod hardening;
 mod inspect;
-mod live;
+mod convergence;
 mod loads;
 mod mesh_port;
-mod newcomer;
-mod parts;
+mod secrets;
+mod components;
 mod ports;
 mod preview;
 mod readiness;
@@ -24,9 +24,9 @@ mod reads;
 mod recover;
 mod restore;
 mod signals;
-mod spread;
+mod rebalance;
 mod webhook;
-mod workloads;
+mod inject;
 
 use std::error::Error;
 use std::path::Path;
@@ -36,8 +36,8 @@ use clap::Parser;
 use xds_api::stderr;
 
 use arguments::Arguments;
-pub use engine::Engine;
 pub use failure::{EXIT_CODES, Failure};
+pub use raft_options::Engine;
 
 /// The whole process, from its command line to its exit code.
 pub fn main() -> ExitCode {

@@ -6,10 +6,10 @@
 //! more than whoever revoked it has meant; so that is told, and left to them.
 
 mod dialect;
-mod expressions;
+mod re2_limits;
 mod feature;
-mod said;
-mod strangers;
+mod detect;
+mod foreign_identities;
 mod table;
 mod untargeted;
 
@@ -21,7 +21,7 @@ pub(crate) use dialect::Dialect;
 pub(crate) use feature::Feature;
 pub(crate) use table::TABLE;
 
-use crate::model::relations::conditions::Condition;
+use crate::model::references::conditions::Condition;
 use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name};
 
 /// A way in which a kind of client keeps something.
@@ -107,7 +107,7 @@ impl<'a> Audience<'a> {
 
     /// What is worth saying of an object that is written: path and text.
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
-        let mut all = strangers::named(self.mesh, object);
+        let mut all = foreign_identities::named(self.mesh, object);
         all.extend(untargeted::target(self.mesh, object));
         all.extend(self.differences(object));
         all

@@ -8,7 +8,7 @@ use crate::telemetry::LogFormat;
 
 mod admission;
 mod naming;
-mod raw;
+mod reader;
 mod resolve;
 
 pub use admission::{Injection, PullPolicy, Webhook};

@@ -17,7 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tracing::{debug, warn};
 
-use crate::guests::Guests;
+use crate::connection_limit::Guests;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 

@@ -3,14 +3,14 @@
 //! The root key is opened only for the moment of a signature; the data key likewise. Absent: who may talk to whom
 //! (`model`'s policies), and the peers' own CA.
 
-mod accounts;
+mod token_review;
 mod authority;
-mod first_trust;
-mod handout;
+mod bootstrap_client;
+mod bootstrap_server;
 mod issue;
-mod lapsed;
-mod ledger;
-mod request;
+mod expired;
+mod issuance_writer;
+mod csr;
 mod root;
 mod rotation;
 mod seal;
@@ -19,17 +19,17 @@ mod server_tls;
 mod tokens;
 mod trial;
 
-pub use accounts::{AUDIENCE, Account, AccountError, Accounts};
 pub use authority::{Asking, Authority, AuthoritySettings, Certified, Standing, Witness};
-pub use first_trust::{FirstTrustError, fetch_secrets};
+pub use bootstrap_client::{FirstTrustError, fetch_secrets};
+pub(crate) use csr::RequestedKey;
+pub use expired::LapsedError;
 pub use issue::IssueError;
-pub use lapsed::LapsedError;
-pub(crate) use request::RequestedKey;
 pub use root::{RootError, check_key};
 pub use rotation::{Remaining, RotationError, other_root};
 pub use seal::{Keyring, SealError};
 pub use server_tls::ServerTls;
 pub use service::IdentityService;
+pub use token_review::{AUDIENCE, Account, AccountError, Accounts};
 pub use tokens::{NewToken, TokenError, new_token};
 
 pub(crate) use crate::pki::now;

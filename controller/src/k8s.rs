@@ -12,41 +12,41 @@
 //! `status` (pure) says what the status of an object shall be, and `reporter` writes it. Absent: who may have which certificate (`identity`), what a pod
 //! with a sidecar looks like (`admission`).
 
-mod accounts;
-mod book;
-mod bounded;
-mod catalogue;
+mod token_review;
+mod pending;
+mod timeout;
+mod resource_index;
 mod client;
 mod exposure;
-mod grants;
-mod known;
-mod observer;
+mod reference_grant;
+mod cache;
+mod sync;
 mod replicas;
-mod reporter;
+mod writer;
 mod resource_policy;
 mod routes;
-mod rules;
+mod access_review;
 mod secrets;
-mod slices;
+mod endpoint_slices;
 mod status;
-mod storage;
+mod etcd_restore;
 #[cfg(test)]
 pub(crate) mod stub;
 mod topology;
 mod translate;
-mod upkeep;
+mod reconcile;
 mod validate;
 mod versions;
 mod watch;
 
-pub use accounts::Reviewer;
+pub use access_review::ClusterRules;
+pub use cache::Namespaces;
 pub use client::{ClientError, connect};
-pub use known::Namespaces;
-pub use observer::{Observer, ObserverMetrics};
+pub use reconcile::{ROOTS, keep};
 pub use replicas::{Replicas, Staying};
-pub use reporter::Acknowledgements;
 pub use resource_policy::{ResourcePolicies, ResourcePolicy};
-pub use rules::ClusterRules;
 pub use secrets::{KeepingError, keep_secrets};
-pub use upkeep::{ROOTS, keep};
+pub use sync::{Observer, ObserverMetrics};
+pub use token_review::Reviewer;
 pub use validate::{Validation, validate};
+pub use writer::Acknowledgements;

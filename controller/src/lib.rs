@@ -4,17 +4,17 @@
 //! named only under `raft`, sled only under `store`.
 
 pub mod supervise;
-mod guests;
+mod connection_limit;
 pub mod telemetry;
-pub mod allowance;
+pub mod rate_limit;
 pub mod quota;
 pub mod config;
 pub mod health;
 pub mod model;
-pub mod language;
+pub mod manifest;
 mod capabilities;
 pub mod store;
-pub mod agreement;
+pub mod consensus;
 pub mod pki;
 pub mod tls;
 pub mod audit;

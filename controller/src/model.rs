@@ -6,7 +6,7 @@
 //! [`State`] is all that the log agrees on. Its [`Mesh`] part is configuration and moves the *mesh index*; tokens,
 //! issuance records, sealed secrets, members and the memory of answered writes stand beside it and do not.
 
-pub mod applied;
+pub mod response;
 pub mod apply;
 pub mod attachment;
 pub mod codec;
@@ -19,9 +19,9 @@ pub mod kinds;
 pub mod limits;
 pub mod mesh;
 pub mod name;
-pub mod observation;
+pub mod k8s_sync;
 pub mod pod;
-pub mod relations;
+pub mod references;
 pub mod revocation;
 pub mod rollout;
 pub mod slices;
@@ -33,16 +33,16 @@ pub mod vip;
 
 use xds_api::node::LEVEL;
 
-pub use applied::{Applied, ObjectOutcome, ObjectProblem, Outcome, Refusal, RefusalCode};
 pub use codec::DecodeError;
 pub use command::{Command, Proposal};
 pub use endpoint::Endpoint;
 pub use instance::{EnvoyListeners, Health, Instance, InstancePort, MeshMode, Protocol};
 pub use issuance::IssuanceRecord;
+pub use k8s_sync::{Observe, ObservedObject, Source, Writer};
 pub use kinds::{AnyObject, Kind};
 pub use mesh::{Change, Entry, InstanceEntry, Mesh, Table};
 pub use name::{Name, ObjectKey};
-pub use observation::{Observe, ObservedObject, Source, Writer};
+pub use response::{Applied, ObjectOutcome, ObjectProblem, Outcome, Refusal, RefusalCode};
 pub use revocation::{Revocation, Revocations};
 pub use rollout::Rollout;
 pub use state::{Member, State};

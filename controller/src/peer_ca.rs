@@ -2,23 +2,23 @@
 //!
 //! Never in Raft: controllers would need Raft to reach Raft. The admin port trusts it too, so it answers without a quorum.
 
-mod copy;
+mod bundle;
 mod credentials;
 mod files;
 mod grant;
 mod init;
-mod person;
+mod k8s_user;
 mod secrets;
 mod verify;
 
-pub use copy::{copy_from, copy_of, files_of, new_secrets, replace_copy, write_copy};
+pub use bundle::{copy_from, copy_of, files_of, new_secrets, replace_copy, write_copy};
 pub use credentials::{PeerTls, SERVER_NAME, admin_server_config};
 pub use grant::{Grant, Role};
 pub use init::{
     AdminCertificate, AdminFiles, InitError, Initialized, admin_files, init, new_kek,
     write_admin_certificate,
 };
-pub use person::{Person, Question, Rules, person_certificate};
+pub use k8s_user::{Person, Question, Rules, person_certificate};
 pub use secrets::{Kek, Secrets, SecretsError};
 pub use verify::PeerIdentity;
 

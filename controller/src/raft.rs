@@ -4,24 +4,24 @@
 //! election.
 
 mod addresses;
-mod agreement;
-mod archive;
-mod clients;
+mod consensus;
+mod issuance_archive;
+mod peer_queries;
 mod clock;
-mod comparison;
-mod confirm;
+mod divergence;
+mod check_quorum;
 mod core;
 mod discovery;
-mod formation;
-mod held;
-mod leader;
-mod leaving;
-mod level;
-mod lives;
+mod bootstrap;
+mod match_index;
+mod maintenance;
+mod decommission;
+mod feature_level;
+mod fencing;
 mod log_store;
-mod machine;
+mod state_machine;
 mod members;
-mod named;
+mod static_members;
 mod network;
 mod payload;
 mod propose;
@@ -29,12 +29,12 @@ mod read;
 mod recover;
 mod replacement;
 mod restore;
-mod room;
+mod disk_pressure;
 mod service;
 mod settings;
 mod status;
-mod succession;
-mod trimming;
+mod fast_failover;
+mod compaction;
 mod types;
 mod wire;
 
@@ -46,17 +46,17 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::agreement::{AgreementError, LeaseSink, RosterSource};
+use crate::consensus::{AgreementError, LeaseSink, RosterSource};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::StoreError;
 use crate::store::directory::{Directory, DirectoryId};
-use crate::store::space::Space;
+use crate::store::disk_space::Space;
 use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
 
 use self::core::{Core, Stores};
-use held::Held;
+use match_index::Held;
 use network::{Connections, Network, Sender};
 use propose::{WAITING, Waiting};
 

@@ -12,12 +12,12 @@
 
 pub mod commit_hint;
 pub mod directory;
-pub mod failure;
+pub mod error;
 pub mod log;
-mod mark;
-pub mod media;
+mod high_water_mark;
+pub mod file_system;
 pub mod snapshot;
-pub mod space;
+pub mod disk_space;
 pub mod table;
 
-pub use failure::StoreError;
+pub use error::StoreError;

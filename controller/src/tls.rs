@@ -4,7 +4,7 @@ mod accept;
 mod connect;
 mod rotating;
 mod serve;
-mod waiting;
+mod handshake_limit;
 
 use std::sync::Arc;
 

@@ -4,12 +4,12 @@
 //! IO, `roster` what is known of all streams; `loads` is what clients report of their calls. Absent: who may be whom (`identity`), and how the mesh came to be (`model`).
 
 mod cache;
-mod changes;
+mod invalidation;
 mod hashes;
 mod names;
-mod reach;
-mod roots;
-mod roster;
+mod dependencies;
+mod wildcard;
+mod clients;
 mod scope;
 mod server;
 mod session;
@@ -17,8 +17,8 @@ mod translate;
 
 mod loads;
 
+pub use clients::Troubled;
 pub use loads::LoadReports;
-pub use roster::Troubled;
 pub use server::{Discovery, Hashes, Xds};
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

@@ -12,7 +12,7 @@ use xds_api::maille::v1::{
     self as api, AuthorityResponse, Certificate, IssuanceLogRequest, IssuanceRecord,
 };
 
-use crate::agreement::Agreement;
+use crate::consensus::Agreement;
 use crate::identity::{Authority, Standing};
 use crate::model::{self, Root, RootPhase, State};
 use crate::pki;
@@ -168,7 +168,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::agreement::alone::Alone;
+    use crate::consensus::alone::Alone;
     use crate::identity::now;
     use crate::model::Command;
     use crate::model::command::{Issue, IssueCertificate};

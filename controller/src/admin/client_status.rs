@@ -12,9 +12,9 @@ use xds_api::envoy::service::status::v3::client_status_discovery_service_server:
 };
 use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusResponse};
 
-use super::families::Clients;
-use super::nodes::NodeChoice;
-use super::{Author, Callers, families, rights};
+use super::backends::Clients;
+use super::node_matcher::NodeChoice;
+use super::{Author, Callers, backends, permissions};
 use crate::supervise::Stage;
 use crate::tls::Caller;
 
@@ -51,9 +51,9 @@ impl ClientStatusService {
         author: Author,
         request: ClientStatusRequest,
     ) -> Result<(ClientStatusResponse, u32), Status> {
-        let author = author.seeing(rights::SEE_PROXIES).await?;
+        let author = author.seeing(permissions::SEE_PROXIES).await?;
         let choice = NodeChoice::of(&request.node_matchers)?;
-        let chosen: families::Choice =
+        let chosen: backends::Choice =
             Box::new(move |node| author.sees_node(node) && choice.takes(node));
         let contents = !request.exclude_resource_contents;
         let (config, silent) = self.clients.client_status(chosen, contents).await?;

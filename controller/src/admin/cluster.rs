@@ -13,7 +13,7 @@ use xds_api::maille::v1::{
 use xds_api::mesh_version::STALE_HEADER;
 
 use super::Author;
-use super::families::{ChunkStream, ClusterCalls};
+use super::backends::{ChunkStream, ClusterCalls};
 use crate::model::State;
 use crate::raft::{Consistency, MemberStatus, MembersError, Raft};
 use crate::store::snapshot::SnapshotFile;

@@ -12,11 +12,11 @@ use xds_api::generated::{
 };
 use xds_api::yaml::MAX_INPUT_BYTES;
 
-use super::{Author, rights};
+use super::{Author, permissions};
 use crate::{
-    agreement::refusal_status,
     capabilities,
-    language::{self, Problem, Reading, Written, kind},
+    consensus::refusal_status,
+    manifest::{self, Problem, Reading, Written, kind},
     model::{
         Applied, Command, Kind, Mesh, Name, ObjectKey, Refusal, RefusalCode, State,
         command::{DeleteObject, PutObject, WriteObjects},
@@ -137,7 +137,7 @@ fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status>
         );
         return Err(Status::invalid_argument(message));
     }
-    let mut reading = language::read(
+    let mut reading = manifest::read(
         documents
             .iter()
             .map(|document| (document.file.as_str(), document.text.as_str())),
@@ -164,17 +164,17 @@ fn read(documents: &[api::Document], namespace: &str) -> Result<Reading, Status>
 impl Plan {
     /// Demands that an author may write all of it.
     pub(super) async fn check(&self, author: &Author) -> Result<(), Status> {
-        let [_, update] = rights::put(Kind::Service);
+        let [_, update] = permissions::put(Kind::Service);
         for namespace in self.reached() {
             author.must_in(&namespace, update).await?;
         }
         for put in &self.write.puts {
-            for right in rights::put(put.key.kind()) {
+            for right in permissions::put(put.key.kind()) {
                 author.must_with(&put.key, right).await?;
             }
         }
         for delete in &self.write.deletes {
-            let right = rights::delete(delete.key.kind());
+            let right = permissions::delete(delete.key.kind());
             author.must_with(&delete.key, right).await?;
         }
         Ok(())
@@ -235,7 +235,7 @@ impl Plan {
                 Some(written) => written.problem(&problem.path, problem.message.as_str()),
                 None => Problem {
                     file: problem.key.to_string(),
-                    position: language::node::Position::default(),
+                    position: manifest::node::Position::default(),
                     path: problem.path.clone(),
                     message: problem.message.clone(),
                 },

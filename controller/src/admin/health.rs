@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::Status;
 use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
 
-use super::families::{Clients, ClusterCalls};
+use super::backends::{Clients, ClusterCalls};
 use super::rollouts;
 use crate::identity::{Authority, Standing};
 use crate::model::{Kind, State};

@@ -9,10 +9,10 @@ use xds_api::generated::maille::v1 as api;
 use super::{
     Author, Objects, budget,
     documents::{self, Plan},
-    rights, view,
+    permissions, view,
 };
 use crate::{
-    agreement::{Agreement, AgreementError},
+    consensus::{Agreement, AgreementError},
     model::{Applied, State},
 };
 
@@ -115,7 +115,7 @@ impl Objects for MeshObjects {
         warnings.extend(plan.differences(state.mesh()));
         for key in &plan.skipped {
             // Only a caller who may delete the object learns that it exists.
-            let right = rights::delete(key.kind());
+            let right = permissions::delete(key.kind());
             if state.mesh().stored(key).is_some() && author.must_with(key, right).await.is_ok() {
                 warnings.push(format!(
                     "the stored version of the skipped {key} stays in effect; \

@@ -9,7 +9,7 @@ use xds_api::maille::v1 as api;
 use xds_api::spiffe::SpiffeId;
 
 use super::{Author, unknown_identity};
-use crate::agreement::{Agreement, refusal_status};
+use crate::consensus::{Agreement, refusal_status};
 use crate::identity::{Authority, controller_identity, now};
 use crate::model::command::Unrevoke;
 use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, Token};

@@ -9,8 +9,8 @@ use xds_api::maille::v1 as api;
 use xds_api::maille::v1::move_rollout_request::Step;
 
 use super::documents::{self, Plan};
-use super::{Author, Clients, rights};
-use crate::agreement::{Agreement, refusal_status};
+use super::{Author, Clients, permissions};
+use crate::consensus::{Agreement, refusal_status};
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
 use crate::model::rollout::place;
 use crate::model::{Applied, Command, Name, State};
@@ -70,7 +70,7 @@ impl Rollouts {
         let plan =
             super::budget::puts(request.documents.clone(), request.namespace.clone()).await?;
         plan.check(author).await?;
-        let viewer = author.seeing(rights::SEE_PROXIES).await?;
+        let viewer = author.seeing(permissions::SEE_PROXIES).await?;
         let state = self.agreement.read().await?;
         let applied = plan.try_on(&state, author.as_str()).accepted();
         let applied = applied.map_err(|refusal| plan.status(&refusal))?;
@@ -159,7 +159,7 @@ impl Rollouts {
         };
         if let Some(rollout) = under_way {
             for key in rollout.keys() {
-                for right in rights::put(key.kind()) {
+                for right in permissions::put(key.kind()) {
                     author.must_with(key, right).await?;
                 }
             }

@@ -7,7 +7,7 @@ use xds_api::maille::v1 as api;
 
 use super::authority::root_view;
 use super::{Author, Clients};
-use crate::agreement::refusal_status;
+use crate::consensus::refusal_status;
 use crate::identity::{Authority, Remaining, RotationError, now, other_root};
 use crate::model::{Command, RootPhase};
 

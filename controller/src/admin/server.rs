@@ -22,17 +22,17 @@ use xds_api::maille::v1::{
 };
 
 use super::authority::{AuthorityCalls, RecordStream};
-use super::families::{ChunkStream, Clients, ClusterCalls, Objects};
+use super::backends::{ChunkStream, Clients, ClusterCalls, Objects};
 use super::health::HealthCalls;
+use super::permissions::{self, Right};
+use super::read_batcher::SharedRead;
 use super::revocations::Revocations;
-use super::rights::{self, Right};
 use super::rollouts::Rollouts;
 use super::rotation::Rotation;
-use super::shared_read::SharedRead;
 use super::tokens::Tokens;
 use super::unhealthy::UnhealthyServices;
 use super::{Author, Callers, documents, strict_ports, validate, view};
-use crate::agreement::Agreement;
+use crate::consensus::Agreement;
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};
@@ -157,7 +157,7 @@ impl Admin for AdminService {
         };
         for kind in documents::kinds(&asked.kind)? {
             let key = ObjectKey::new(kind, Name::new(namespace, ""));
-            author.must_with(&key, rights::see(kind)).await?;
+            author.must_with(&key, permissions::see(kind)).await?;
         }
         self.objects
             .get(request.into_inner())
@@ -242,7 +242,8 @@ impl Admin for AdminService {
         &self,
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
-        self.permitted(&request, rights::SEE_CONTROLLERS).await?;
+        self.permitted(&request, permissions::SEE_CONTROLLERS)
+            .await?;
         self.health.status().await.map(Response::new)
     }
 
@@ -250,7 +251,8 @@ impl Admin for AdminService {
         &self,
         request: Request<HealthRequest>,
     ) -> Result<Response<HealthResponse>, Status> {
-        self.permitted(&request, rights::SEE_CONTROLLERS).await?;
+        self.permitted(&request, permissions::SEE_CONTROLLERS)
+            .await?;
         let health = self.health.health(request.into_inner()).await;
         health.map(Response::new)
     }
@@ -259,7 +261,7 @@ impl Admin for AdminService {
         &self,
         request: Request<UnhealthyServicesRequest>,
     ) -> Result<Response<UnhealthyServicesResponse>, Status> {
-        let right = rights::see(Kind::Service);
+        let right = permissions::see(Kind::Service);
         let author = self.callers.author(&request)?;
         let only = request.into_inner().namespace;
         let listed = if only.is_empty() {
@@ -278,7 +280,7 @@ impl Admin for AdminService {
         &self,
         request: Request<StrictPortsRequest>,
     ) -> Result<Response<StrictPortsResponse>, Status> {
-        let right = rights::see(Kind::Service);
+        let right = permissions::see(Kind::Service);
         let author = self.callers.author(&request)?.seeing(right).await?;
         let request = request.into_inner();
         for port in request.service_ports.iter().chain(&request.workload_ports) {
@@ -292,7 +294,8 @@ impl Admin for AdminService {
         &self,
         request: Request<MembersRequest>,
     ) -> Result<Response<MembersResponse>, Status> {
-        self.permitted(&request, rights::SEE_CONTROLLERS).await?;
+        self.permitted(&request, permissions::SEE_CONTROLLERS)
+            .await?;
         self.cluster.members().await.map(Response::new)
     }
 
@@ -300,7 +303,9 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> Result<Response<RemoveMemberResponse>, Status> {
-        let author = self.permitted(&request, rights::REMOVE_CONTROLLER).await?;
+        let author = self
+            .permitted(&request, permissions::REMOVE_CONTROLLER)
+            .await?;
         self.cluster
             .remove_member(&author, request.into_inner())
             .await
@@ -311,7 +316,7 @@ impl Admin for AdminService {
         &self,
         request: Request<TransferLeadershipRequest>,
     ) -> Result<Response<TransferLeadershipResponse>, Status> {
-        let author = self.permitted(&request, rights::HAND_OVER).await?;
+        let author = self.permitted(&request, permissions::HAND_OVER).await?;
         self.cluster
             .transfer_leadership(&author, request.into_inner())
             .await
@@ -326,9 +331,9 @@ impl Admin for AdminService {
         match request.get_ref().purpose() {
             Purpose::Workload => {
                 let namespace = &request.get_ref().namespace;
-                author.must_in(namespace, rights::MAKE_TOKEN).await?;
+                author.must_in(namespace, permissions::MAKE_TOKEN).await?;
             }
-            _ => author.must(rights::ADD_CONTROLLER).await?,
+            _ => author.must(permissions::ADD_CONTROLLER).await?,
         }
         self.tokens
             .create(&author, request.into_inner())
@@ -341,7 +346,7 @@ impl Admin for AdminService {
         request: Request<ListTokensRequest>,
     ) -> Result<Response<ListTokensResponse>, Status> {
         let author = self.callers.author(&request)?;
-        author.must_in("", rights::SEE_TOKENS).await?;
+        author.must_in("", permissions::SEE_TOKENS).await?;
         self.tokens.list().await.map(Response::new)
     }
 
@@ -349,7 +354,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let author = self.permitted(&request, rights::REVOKE_TOKEN).await?;
+        let author = self.permitted(&request, permissions::REVOKE_TOKEN).await?;
         self.tokens
             .revoke(&author, request.into_inner())
             .await
@@ -360,7 +365,7 @@ impl Admin for AdminService {
         &self,
         request: Request<AuthorityRequest>,
     ) -> Result<Response<AuthorityResponse>, Status> {
-        self.permitted(&request, rights::SEE_AUTHORITY).await?;
+        self.permitted(&request, permissions::SEE_AUTHORITY).await?;
         self.authority.describe().map(Response::new)
     }
 
@@ -371,7 +376,7 @@ impl Admin for AdminService {
         request: Request<IssuanceLogRequest>,
     ) -> Result<Response<RecordStream>, Status> {
         let author = self.callers.author(&request)?;
-        author.must_in("", rights::SEE_CERTIFICATES).await?;
+        author.must_in("", permissions::SEE_CERTIFICATES).await?;
         self.authority
             .log(request.into_inner())
             .await
@@ -382,7 +387,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeRequest>,
     ) -> Result<Response<RevokeResponse>, Status> {
-        let author = self.permitted(&request, rights::REVOKE).await?;
+        let author = self.permitted(&request, permissions::REVOKE).await?;
         let answer = self.revocations.revoke(&author, request.into_inner()).await;
         answer.map(Response::new)
     }
@@ -391,7 +396,7 @@ impl Admin for AdminService {
         &self,
         request: Request<UnrevokeRequest>,
     ) -> Result<Response<UnrevokeResponse>, Status> {
-        let author = self.permitted(&request, rights::UNREVOKE).await?;
+        let author = self.permitted(&request, permissions::UNREVOKE).await?;
         let answer = self.revocations.unrevoke(&author, request.into_inner());
         answer.await.map(Response::new)
     }
@@ -401,7 +406,7 @@ impl Admin for AdminService {
         request: Request<RevocationsRequest>,
     ) -> Result<Response<RevocationsResponse>, Status> {
         let author = self.callers.author(&request)?;
-        author.must_in("", rights::SEE_REVOCATIONS).await?;
+        author.must_in("", permissions::SEE_REVOCATIONS).await?;
         self.revocations.list().await.map(Response::new)
     }
 
@@ -409,7 +414,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RotateRequest>,
     ) -> Result<Response<RotateResponse>, Status> {
-        let author = self.permitted(&request, rights::ROTATE).await?;
+        let author = self.permitted(&request, permissions::ROTATE).await?;
         let answer = self.rotation.rotate(&author, request.into_inner()).await;
         answer.map(Response::new)
     }
@@ -418,8 +423,8 @@ impl Admin for AdminService {
         &self,
         request: Request<RotationRequest>,
     ) -> Result<Response<RotationResponse>, Status> {
-        let author = self.permitted(&request, rights::SEE_AUTHORITY).await?;
-        let author = author.seeing(rights::SEE_PROXIES).await?;
+        let author = self.permitted(&request, permissions::SEE_AUTHORITY).await?;
+        let author = author.seeing(permissions::SEE_PROXIES).await?;
         self.rotation.describe(author).await.map(Response::new)
     }
 
@@ -428,7 +433,7 @@ impl Admin for AdminService {
         request: Request<ProxiesRequest>,
     ) -> Result<Response<ProxiesResponse>, Status> {
         let author = self.callers.author(&request)?;
-        let author = author.seeing(rights::SEE_PROXIES).await?;
+        let author = author.seeing(permissions::SEE_PROXIES).await?;
         let mut answer = self.clients.proxies().await?;
         answer.proxies.retain(|proxy| author.sees_node(&proxy.node));
         Ok(Response::new(answer))
@@ -439,7 +444,7 @@ impl Admin for AdminService {
         request: Request<AwaitLiveRequest>,
     ) -> Result<Response<AwaitLiveResponse>, Status> {
         let author = self.callers.author(&request)?;
-        let author = author.seeing(rights::SEE_PROXIES).await?;
+        let author = author.seeing(permissions::SEE_PROXIES).await?;
         let request = request.into_inner();
         let limit = Duration::from_millis(u64::from(request.limit_millis)).min(AWAIT_LIMIT);
         let sees = Box::new(move |node: &str| author.sees_node(node));
@@ -452,7 +457,7 @@ impl Admin for AdminService {
         request: Request<LoadsRequest>,
     ) -> Result<Response<LoadsResponse>, Status> {
         let author = self.callers.author(&request)?;
-        let author = author.seeing(rights::SEE_LOADS).await?;
+        let author = author.seeing(permissions::SEE_LOADS).await?;
         let sees = Box::new(move |namespace: &str| author.sees(namespace));
         let answer = self.clients.loads(request.into_inner(), sees).await;
         answer.map(Response::new)
@@ -464,7 +469,7 @@ impl Admin for AdminService {
         &self,
         request: Request<SaveSnapshotRequest>,
     ) -> Result<Response<ChunkStream>, Status> {
-        self.permitted(&request, rights::SAVE_SNAPSHOT).await?;
+        self.permitted(&request, permissions::SAVE_SNAPSHOT).await?;
         self.cluster.save_snapshot().await
     }
 }

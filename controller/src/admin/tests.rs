@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod local;
-mod people;
+mod k8s_users;
 mod revocations;
 mod rotation;
 
@@ -20,8 +20,8 @@ use xds_api::maille::v1::create_token_request::Purpose;
 use xds_api::maille::v1::*;
 
 use super::*;
-use crate::agreement::Agreement;
-use crate::agreement::alone::Alone;
+use crate::consensus::Agreement;
+use crate::consensus::alone::Alone;
 use crate::identity::{Asking, Authority, AuthoritySettings, Keyring, ServerTls, Standing};
 use crate::model::{Command, State};
 use crate::peer_ca::{Kek, Rules};

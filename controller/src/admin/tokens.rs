@@ -10,7 +10,7 @@ use xds_api::maille::v1::{
 };
 
 use super::Author;
-use crate::agreement::{Agreement, refusal_status};
+use crate::consensus::{Agreement, refusal_status};
 use crate::identity::{NewToken, TokenError, new_token};
 use crate::model::command::RevokeToken;
 use crate::model::{Command, TokenPurpose};
@@ -107,7 +107,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::agreement::alone::Alone;
+    use crate::consensus::alone::Alone;
 
     #[tokio::test]
     async fn a_cluster_without_a_root_is_unavailable_so_that_clients_retry() {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::Author;
-use crate::agreement::Agreement;
-use crate::model::relations::edit_distance;
+use crate::consensus::Agreement;
+use crate::model::references::edit_distance;
 use crate::model::{Kind, Revocation, State};
 
 /// How long the search of the issuance log may delay the response. The log can hold millions of

@@ -3,8 +3,8 @@
 use tonic::Status;
 use xds_api::maille::v1::{self as api, object_result::Outcome};
 
-use super::{Author, budget, rights};
-use crate::agreement::Agreement;
+use super::{Author, budget, permissions};
+use crate::consensus::Agreement;
 use crate::model::command::PutObject;
 
 /// Parses the documents. The caller needs permission to read their objects, not to write them.
@@ -18,7 +18,7 @@ pub(super) async fn validate(
     }
     let plan = budget::puts(request.documents, request.namespace).await?;
     for PutObject { key, .. } in &plan.write.puts {
-        author.must_with(key, rights::see(key.kind())).await?;
+        author.must_with(key, permissions::see(key.kind())).await?;
     }
     let state = agreement.read().await?;
     let result = |PutObject { key, json, .. }: &PutObject| {

@@ -18,7 +18,7 @@ use crate::model::{
         authorization_policy::TargetRef,
     },
     mesh::{Entry, Stored},
-    relations,
+    references,
 };
 use crate::xds;
 
@@ -336,7 +336,7 @@ fn target_text(target: &TargetRef) -> String {
 fn traffic_policy(mesh: &Mesh, name: &Name, entry: &Entry<TrafficPolicySpec>) -> Shown {
     let spec = &entry.object.spec;
     let key = ObjectKey::new(Kind::TrafficPolicy, name.clone());
-    let problem = relations::check(mesh, mesh, &[key]).into_iter().next();
+    let problem = references::check(mesh, mesh, &[key]).into_iter().next();
     let balancer = spec
         .balancer
         .as_ref()

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use super::annotations::{DATA, IDENTITY, OURS, PORTS, SETTING, SIDECAR};
 use super::envoy::ADMIN_PORT;
-use super::marks::{DATA, IDENTITY, OURS, PORTS, SETTING, SIDECAR};
 use super::settings::{Problem, Settings, Sidecar};
 use super::skip::containers;
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::marks::{DATA, IDENTITY, INIT, METRICS_PORT, PROXY};
+use super::annotations::{DATA, IDENTITY, INIT, METRICS_PORT, PROXY};
 use super::proxy_config::{DATA_PATH, IDENTITY_PATH};
 use super::settings::{Settings, Sidecar};
 

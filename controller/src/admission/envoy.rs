@@ -2,8 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
+use super::annotations::{DATA, ENVOY, METRICS_PORT};
 use super::containers::{self, container};
-use super::marks::{DATA, ENVOY, METRICS_PORT};
 use super::probes::Probe;
 use super::proxy_config::DATA_PATH;
 use super::settings::Settings;

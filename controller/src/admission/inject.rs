@@ -3,17 +3,17 @@
 use json_patch::Patch;
 use serde_json::{Value, json};
 
-use super::conflicts::conflicts;
-use super::edit::Edit;
-use super::marks::{
+use super::annotations::{
     ACCESS_LOG, INIT, INJECT, INJECTED, LINKERD_INJECT, ORIGINAL, REDIRECTION, SETTING,
 };
-use super::original::Original;
+use super::conflicts::conflicts;
+use super::patch::Edit;
 use super::proxy_config::{self, Mesh};
 use super::resources::{InjectedResources, Sizing};
 use super::settings::{PRESERVE_SOURCE, Problem, Settings, Sidecar, not_understood};
 use super::skip::{Skip, is_copied, is_injected, obstacle};
-use super::{containers as parts, envoy, order, pause, probes, uninject};
+use super::undo::Original;
+use super::{containers as parts, envoy, order, pre_stop, probes, uninject};
 use crate::config::Injection;
 use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
@@ -189,7 +189,7 @@ impl Injector {
             .is_some_and(|one| one != "Always");
         settings.native_sidecar = self.can_be_native && (settings.native_sidecar || ends);
         // A native one ends after the others by itself.
-        if settings.native_sidecar || pause::grace(pod) <= 0 {
+        if settings.native_sidecar || pre_stop::grace(pod) <= 0 {
             settings.wait_before_exit = 0;
         }
         problems.extend(misshapen(pod));
@@ -245,7 +245,7 @@ impl Injector {
         original.hold(pod, &["spec", "initContainers"], json!([]));
         original.hold(pod, &["spec", "volumes"], json!([]));
 
-        pause::add(pod, &mut original, settings);
+        pre_stop::add(pod, &mut original, settings);
         let settings = &*settings;
         let mut probes = probes::rewrite(pod, &mut original);
         if settings.sidecar == Sidecar::Envoy {

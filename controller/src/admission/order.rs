@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::edit::Edit;
-use super::marks::{INIT, OURS, PROXY, REDIRECTION};
+use super::annotations::{INIT, OURS, PROXY, REDIRECTION};
+use super::patch::Edit;
 
 /// Restores the order that injection creates. The containers themselves stay as they are, because
 /// another webhook may have changed them, for example to pull from a mirror.

@@ -10,9 +10,9 @@ use http::{HeaderName, HeaderValue};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::edit::Edit;
-use super::marks::{METRICS_PORT, OURS};
-use super::original::Original;
+use super::annotations::{METRICS_PORT, OURS};
+use super::patch::Edit;
+use super::undo::Original;
 
 /// The fields of a container, what the proxy calls them, and in which forms they ask over the network.
 const KINDS: [(&str, &str, &[&str]); 5] = [

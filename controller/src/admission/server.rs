@@ -29,12 +29,12 @@ use tracing::{debug, info, warn};
 
 use super::events::{Events, Told};
 use super::inject::{Injector, Outcome, Surroundings};
+use super::limits::{BODY_TIMEOUT, Failure, Room};
 use super::review::{self, Answer};
-use super::room::{BODY_TIMEOUT, Failure, Room};
 use super::settings::Problem;
 use super::skip::Skip;
 use super::update::keep_injected;
-use crate::guests::Guests;
+use crate::connection_limit::Guests;
 use crate::k8s::{self, Namespaces, ResourcePolicies, ResourcePolicy, Validation};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;

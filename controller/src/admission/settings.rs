@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-use super::marks::{SETTING, SIDECAR};
+use super::annotations::{SETTING, SIDECAR};
 use crate::config::{Injection, PullPolicy};
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::model::vip;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::marks::{IDENTITY, INJECTED, OURS};
+use super::annotations::{IDENTITY, INJECTED, OURS};
 
 /// What the kubelet writes on the API server's copy of a pod that it has from a file.
 const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -4,7 +4,7 @@
 mod native_settings;
 mod reinvocation;
 mod resources;
-mod shapes;
+mod arbitrary;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -857,7 +857,7 @@ fn a_file_with_a_wrong_setting_gives_nothing_but_the_reason() {
 
 proptest! {
     #[test]
-    fn whatever_a_pod_looks_like_it_is_injected_once_and_comes_back_as_it_was(pod in shapes::pod(), native in any::<bool>(), cni in any::<bool>()) {
+    fn whatever_a_pod_looks_like_it_is_injected_once_and_comes_back_as_it_was(pod in arbitrary::pod(), native in any::<bool>(), cni in any::<bool>()) {
         let injector = injector(|all| (all.native_sidecars, all.cni) = (native, cni));
         let (done, _) = injected(&injector, &pod);
         prop_assert_eq!(inject(&injector, &done), Outcome::Skipped(Skip::Injected));

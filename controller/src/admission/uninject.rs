@@ -3,13 +3,13 @@
 use json_patch::Patch;
 use serde_json::Value;
 
-use super::edit::Edit;
-use super::marks::{
+use super::annotations::{
     ACCESS_LOG, DATA, IDENTITY, INJECTED, METRICS_PORT, ORIGINAL, OURS, REDIRECTION,
 };
-use super::original::Original;
-use super::pause;
+use super::patch::Edit;
+use super::pre_stop;
 use super::skip::is_injected;
+use super::undo::Original;
 
 /// What `inject` may add to lists, by name.
 const ADDED: [(&str, &[&str]); 3] = [
@@ -35,7 +35,7 @@ pub(super) fn undo(pod: &mut Edit) {
     for list in ["initContainers", "containers"] {
         restore_probes(pod, list, &original);
     }
-    pause::remove(pod, &original);
+    pre_stop::remove(pod, &original);
     let mut added = vec![INJECTED, ACCESS_LOG, REDIRECTION, ORIGINAL];
     if original.has_default_container {
         added.push(super::inject::DEFAULT_CONTAINER);

@@ -8,10 +8,10 @@
 use json_patch::Patch;
 use serde_json::Value;
 
-use super::edit::Edit;
-use super::original::Original;
-use super::pause::GRACE;
+use super::patch::Edit;
+use super::pre_stop::GRACE;
 use super::probes::{FORMS, fields};
+use super::undo::Original;
 
 /// Returns the patch for `updated` that keeps the injected values of the `stored` pod.
 pub(super) fn keep_injected(stored: &Value, updated: &Value) -> Patch {

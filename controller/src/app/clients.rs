@@ -11,9 +11,9 @@ use xds_api::maille::v1::{
     AwaitLiveResponse, LoadsRequest, LoadsResponse, Preview, ProxiesResponse, Proxy, ReadState,
 };
 
-use super::{live, loads, preview};
+use super::{convergence, loads, preview};
 use crate::admin::{Choice, Clients, Sight};
-use crate::agreement::{Agreement, Peers};
+use crate::consensus::{Agreement, Peers};
 use crate::identity::{Witness, now};
 use crate::k8s::Acknowledgements;
 use crate::model::{Command, State};
@@ -102,7 +102,7 @@ impl Acknowledgements for AllClients {
         Box::pin(async {
             let mut proxies = AllClients::all(self).await.proxies;
             let state = self.agreement.state().borrow().clone();
-            proxies.extend(live::absent(state.mesh(), &proxies));
+            proxies.extend(convergence::absent(state.mesh(), &proxies));
             proxies
         })
     }
@@ -122,7 +122,7 @@ impl Clients for AllClients {
             mut proxies,
             silent,
         } = self.all().await;
-        let mut absent = live::absent(state.mesh(), &proxies);
+        let mut absent = convergence::absent(state.mesh(), &proxies);
         let ends = certificate_ends(&state, &absent);
         for proxy in &mut absent {
             let end = ends.get(proxy.node.as_str()).copied();
@@ -153,9 +153,9 @@ impl Clients for AllClients {
         loop {
             let streams = self.all().await;
             let state = self.agreement.state().borrow().clone();
-            let mut answer = live::judge(state.mesh(), streams.proxies, index, &sees);
+            let mut answer = convergence::judge(state.mesh(), streams.proxies, index, &sees);
             answer.silent_controllers = streams.silent;
-            let refused = live::is_refused(&answer, index);
+            let refused = convergence::is_refused(&answer, index);
             if answer.behind == 0 || refused || tokio::time::Instant::now() >= deadline {
                 return Ok(answer);
             }
@@ -166,7 +166,7 @@ impl Clients for AllClients {
     async fn trust(&self, sees: Choice) -> AwaitLiveResponse {
         let streams = self.all().await;
         let state = self.agreement.state().borrow().clone();
-        let mut answer = live::judge_trust(&state, streams.proxies, &sees, now());
+        let mut answer = convergence::judge_trust(&state, streams.proxies, &sees, now());
         answer.silent_controllers = streams.silent;
         answer
     }

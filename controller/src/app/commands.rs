@@ -9,7 +9,7 @@ use tracing::info;
 use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
 use super::signals::Signals;
 use super::{Engine, Failure};
-use super::{controller, inspect, recover, restore, workloads};
+use super::{controller, inject, inspect, recover, restore};
 use crate::config::Config;
 use crate::k8s;
 use crate::peer_ca::{self, AdminCertificate, Grant, Role};
@@ -31,8 +31,8 @@ pub(super) fn dispatch(command: Command) -> Result<(), Failure> {
         Command::Snapshot {
             command: SnapshotCommand::Inspect { file, output },
         } => print(&inspect::inspect(&file, output)?),
-        Command::Inject(arguments) => workloads::inject(&arguments),
-        Command::Uninject => workloads::uninject(),
+        Command::Inject(arguments) => inject::inject(&arguments),
+        Command::Uninject => inject::uninject(),
         Command::CheckConfig(arguments) => print(&Config::load(&arguments.config)?.to_yaml()),
         Command::Man { directory } => {
             clap_mangen::generate_to(Arguments::command(), directory).map_err(Failure::ManPages)

@@ -11,8 +11,8 @@ use tracing::error;
 use xds_api::maille::v1::{LoadsRequest, LoadsResponse, Preview, Proxy};
 
 use super::{Engine, Failure};
-use crate::agreement::RosterSource;
 use crate::config::Config;
+use crate::consensus::RosterSource;
 use crate::health::Readiness;
 use crate::model::Command;
 use crate::peer_ca::{PeerTls, Secrets};
@@ -20,8 +20,8 @@ use crate::raft::{Addresses, Raft, RaftError, Settings, system_clock};
 use crate::registration::Leases;
 use crate::store::StoreError;
 use crate::store::directory::Directory;
+use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
-use crate::store::media::Disk;
 use crate::supervise::Supervisor;
 use crate::xds::{LoadReports, Xds};
 

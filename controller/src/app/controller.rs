@@ -6,13 +6,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic::service::Routes;
 use tracing::{error, info, warn};
 
+use super::components::Ground;
 use super::consensus;
-use super::departure::Departure;
 use super::gauges::Gauges;
-use super::parts::Ground;
 use super::ports::Ports;
+use super::shutdown::Departure;
 use super::signals::Signals;
-use super::{Engine, Failure, hardening, mesh_port, newcomer, signals, spread, webhook};
+use super::{Engine, Failure, hardening, mesh_port, rebalance, secrets, signals, webhook};
 use crate::audit::Audit;
 use crate::config::Config;
 use crate::health::{self, Readiness};
@@ -32,7 +32,7 @@ pub(super) fn run(config: Config, engine: Engine) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(Failure::Runtime)?;
-    let secrets = runtime.block_on(newcomer::secrets(&config))?;
+    let secrets = runtime.block_on(secrets::secrets(&config))?;
     check_trust_domain(&config, &secrets)?;
     runtime.block_on(live(config, engine, secrets))
 }
@@ -138,7 +138,7 @@ async fn start(
     let stage = supervisor.stage("xds");
     let (xds, loads) = ground.xds(&stage, &authority, leases);
     let few = config.move_streams_above;
-    spread::watch(&stage, xds.clone(), raft, few, cut_off);
+    rebalance::watch(&stage, xds.clone(), raft, few, cut_off);
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
     let others = Routes::new(loads.server()).add_service(identity);
     let services = xds.before(others.add_service(registration));

@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use xds_api::maille::v1 as api;
 
 use crate::admin::{ReadView, Reads};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::raft::{Consistency, Raft};
 
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use kube::Client;
 use tokio::net::TcpListener;
 
 use super::Failure;
-use super::parts::Ground;
+use super::components::Ground;
 use crate::admission::{Admission, AdmissionMetrics, Injector};
 use crate::config::Config;
 use crate::identity::ServerTls;

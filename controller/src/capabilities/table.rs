@@ -2,7 +2,7 @@
 
 use super::Kept::{self, LeftOut, Otherwise, Refused, Wholly};
 use super::feature::{Feature, Row, row};
-use super::{expressions, said};
+use super::{detect, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
 
@@ -40,7 +40,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         TOO_OFTEN,
         TOO_OFTEN,
     )
-    .said(expressions::repeats_too_often),
+    .said(re2_limits::repeats_too_often),
     row(
         Feature::Weights,
         "`HTTPRoute`: weights, `timeouts.request`",
@@ -53,28 +53,28 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Wholly,
         Otherwise("applied only if retries are disabled"),
     )
-    .said(said::attempt_limit),
+    .said(detect::attempt_limit),
     row(
         Feature::Redirects,
         "`RequestRedirect`",
         Wholly,
         Refused("matching calls fail with `UNAVAILABLE`"),
     )
-    .said(|object| said::filter(object, Feature::Redirects)),
+    .said(|object| detect::filter(object, Feature::Redirects)),
     row(
         Feature::Rewrites,
         "`URLRewrite`",
         Wholly,
         Refused("matching calls fail with `UNAVAILABLE` rather than being sent without the rewrite"),
     )
-    .said(|object| said::filter(object, Feature::Rewrites)),
+    .said(|object| detect::filter(object, Feature::Rewrites)),
     row(
         Feature::HeaderChanges,
         "`RequestHeaderModifier`, `ResponseHeaderModifier`",
         Wholly,
         LeftOut("proxyless gRPC sends the application's headers unchanged"),
     )
-    .said(|object| said::filter(object, Feature::HeaderChanges)),
+    .said(|object| detect::filter(object, Feature::HeaderChanges)),
     row(
         Feature::Calls,
         "`GRPCRoute`: matches on service, method and headers; weights",
@@ -87,14 +87,14 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Wholly,
         Otherwise("proxyless gRPC splits calls, not connections"),
     )
-    .said(|object| said::kind(object, Kind::TcpRoute)),
+    .said(|object| detect::kind(object, Kind::TcpRoute)),
     row(
         Feature::TlsRoutes,
         "`TLSRoute`: hostnames, weights",
         Wholly,
         Refused("proxyless gRPC sends no server name to match, so calls fail with `UNAVAILABLE`"),
     )
-    .said(|object| said::kind(object, Kind::TlsRoute)),
+    .said(|object| detect::kind(object, Kind::TlsRoute)),
     row(
         Feature::OpenConnections,
         "keeping connections open when a `TCPRoute` or `TLSRoute` changes",
@@ -109,14 +109,14 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Wholly,
         LeftOut("calls are not mirrored"),
     )
-    .said(|object| said::filter(object, Feature::Mirrors)),
+    .said(|object| detect::filter(object, Feature::Mirrors)),
     row(
         Feature::Cors,
         "`CORS`",
         Wholly,
         LeftOut("proxyless gRPC does not use CORS"),
     )
-    .said(|object| said::filter(object, Feature::Cors)),
+    .said(|object| detect::filter(object, Feature::Cors)),
     row(
         Feature::ConsumerRoutes,
         "consumer routes (in the client's namespace, for a `Service` in another); multiple parents; parent ports",
@@ -137,21 +137,21 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         ),
         Wholly,
     )
-    .said(said::denied_paths),
+    .said(detect::denied_paths),
     row(
         Feature::Rehearsals,
         "`AuthorizationPolicy.audit`, `MeshSettings.defaultAuthorization: Audit`",
         Otherwise("would-be denials are counted without a name, and are not logged"),
         LeftOut("would-be denials are allowed and not reported"),
     )
-    .said(said::rehearsal),
+    .said(detect::rehearsal),
     row(
         Feature::PlainText,
         "`MeshSettings.mtls`: accepting plaintext in `Permissive` mode",
         Wholly,
         LeftOut("proxyless gRPC servers accept only mutual TLS"),
     )
-    .said(said::plain_text),
+    .said(detect::plain_text),
     row(
         Feature::AccessLogs,
         "`accessLog` of `Workload` and `MeshSettings`",
@@ -160,7 +160,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         ),
         LeftOut("not applicable to proxyless gRPC"),
     )
-    .said(said::access_log),
+    .said(detect::access_log),
     row(
         Feature::RevokedIdentities,
         "revoking an identity (`maille ca revoke`), including its open connections",
@@ -179,7 +179,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Wholly,
         LeftOut("proxyless gRPC calls Services by name"),
     )
-    .said(said::upstreams),
+    .said(detect::upstreams),
     row(
         Feature::Timeouts,
         "`TrafficPolicy.timeout`",
@@ -193,7 +193,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("gRPC uses its own connect timeout"),
     )
     .said(|object| {
-        said::policy(object, "connectTimeout", |spec| {
+        detect::policy(object, "connectTimeout", |spec| {
             spec.connect_timeout.is_some()
         })
     }),
@@ -210,7 +210,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("gRPC limits only requests, to 1,024 by default"),
     )
     .said(|object| {
-        said::policy(object, "limits", |spec| {
+        detect::policy(object, "limits", |spec| {
             spec.limits.is_some_and(|limits| {
                 limits.max_connections.is_some() || limits.max_pending_requests.is_some()
             })
@@ -224,7 +224,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
             "an endpoint is ejected if all its calls in an interval fail and there were at least `consecutiveErrors` of them; a sole endpoint is never ejected",
         ),
     )
-    .said(|object| said::policy(object, "ejection", |spec| spec.ejection.is_some())),
+    .said(|object| detect::policy(object, "ejection", |spec| spec.ejection.is_some())),
     row(
         Feature::Retries,
         "`TrafficPolicy.retries`: attempts, backoff, retries on gRPC status codes",
@@ -238,7 +238,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("gRPC has no retry budget"),
     )
     .said(|object| {
-        said::policy(object, "retries.budget", |spec| {
+        detect::policy(object, "retries.budget", |spec| {
             let retries = spec.retries.as_ref();
             retries.is_some_and(|retries| retries.budget.is_some())
         })
@@ -250,7 +250,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("gRPC retries only on gRPC status codes"),
     )
     .said(|object| {
-        said::retried(object, |on| {
+        detect::retried(object, |on| {
             matches!(
                 on,
                 RetryOn::ServerError | RetryOn::GatewayError | RetryOn::Status(_)
@@ -266,7 +266,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("gRPC retries only calls that certainly did not reach the server, and does so automatically"),
     )
     .said(|object| {
-        said::retried(object, |on| {
+        detect::retried(object, |on| {
             matches!(on, RetryOn::Reset | RetryOn::RefusedStream)
         })
     }),
@@ -288,7 +288,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         Wholly,
         Otherwise("proxyless gRPC does not hash its address, and picks endpoints at random"),
     )
-    .said(said::client_addresses),
+    .said(detect::client_addresses),
     row(
         Feature::LeastRequest,
         "load balancing: `leastRequest`, `maglev`",
@@ -296,7 +296,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("proxyless gRPC uses `roundRobin` and `ringHash`, respectively"),
     )
     .said(|object| {
-        said::balanced(object, |by| {
+        detect::balanced(object, |by| {
             matches!(by.algorithm, Algorithm::LeastRequest | Algorithm::Maglev)
         })
     }),
@@ -306,7 +306,7 @@ pub(crate) static TABLE: [Row; Feature::Agent as usize + 1] = [
         LeftOut("Envoy uses `leastRequest` instead"),
         LeftOut("proxyless gRPC uses `roundRobin` instead"),
     )
-    .said(|object| said::balanced(object, |by| by.algorithm == Algorithm::PeakEwma)),
+    .said(|object| detect::balanced(object, |by| by.algorithm == Algorithm::PeakEwma)),
     row(
         Feature::Places,
         "locality-aware load balancing",

@@ -43,7 +43,7 @@ fn said(mesh: &Log, spec: &str) -> Vec<String> {
     let text = format!(
         "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: p, namespace: shop}}\nspec: {{targetRef: {{name: web}}, {spec}}}\n"
     );
-    let reading = crate::language::read([("p.yaml", text.as_str())]);
+    let reading = crate::manifest::read([("p.yaml", text.as_str())]);
     assert!(reading.problems.is_empty(), "{:?}", reading.problems);
     let found = warnings(mesh.state.mesh(), &reading.objects[0].object);
     found.into_iter().map(|(path, _)| path).collect()
@@ -105,7 +105,7 @@ fn what_a_grpc_program_does_otherwise_is_said_where_there_are_some() {
 #[test]
 fn an_expression_that_others_read_otherwise_is_said_where_it_stands() {
     let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: r}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{matches: [{path: {type: RegularExpression, value: '/a{1001}'}}]}]}\n";
-    let reading = crate::language::read([("r.yaml", text)]);
+    let reading = crate::manifest::read([("r.yaml", text)]);
     assert!(reading.problems.is_empty(), "{:?}", reading.problems);
     let mut log = Log::new();
     let said = |log: &Log| warnings(log.state.mesh(), &reading.objects[0].object);

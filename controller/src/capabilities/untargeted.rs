@@ -29,7 +29,7 @@ mod tests {
     fn a_policy_is_said_to_be_about_nobody_while_its_service_finds_no_workload() {
         let mut log = Log::new();
         let text = "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, rules: [{}]}\n";
-        let reading = crate::language::read([("p.yaml", text)]);
+        let reading = crate::manifest::read([("p.yaml", text)]);
         let told = |log: &Log| target(log.state.mesh(), &reading.objects[0].object);
         log.put(&service("web")).accepted().unwrap();
         assert_eq!(told(&log).unwrap().0, "spec.targetRef");

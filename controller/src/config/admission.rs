@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::naming::host_port;
-use super::raw::{At, Fields, Mistakes};
+use super::reader::{At, Fields, Mistakes};
 use super::resolve::{checked_trust_domain, overlap, resolve_with, socket_address};
 use super::{ConfigError, Listen, ports};
 

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::raw::{At, Fields, Mistakes};
+use super::reader::{At, Fields, Mistakes};
 use super::{Advertise, Listen};
 
 /// A name stands in certificates and on the wire.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::naming;
-use super::raw::{At, Fields, Mistakes};
+use super::reader::{At, Fields, Mistakes};
 use super::{Config, Kubernetes, Listen, Log, Mistake, RootFiles, admission, ports};
 use crate::telemetry::{LogFormat, check_level};
 
@@ -404,7 +404,7 @@ fn read_duration(
     let Some(At { field, line, value }) = file.text(name, mistakes) else {
         return default;
     };
-    let parsed = crate::language::duration::of_setting(&value);
+    let parsed = crate::manifest::duration::of_setting(&value);
     let wrong = match parsed {
         Some(span) if range.contains(&span) => return span,
         Some(_) => format!("`{value}` is out of range; use {spoken}"),

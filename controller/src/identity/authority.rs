@@ -2,7 +2,7 @@
 
 mod certify;
 mod rotation;
-mod upkeep;
+mod reconcile;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 
-use super::accounts::Accounts;
+use super::issuance_writer::Ledger;
 use super::issue::Issuing;
-use super::ledger::Ledger;
 use super::seal::Keyring;
 use super::server_tls::ServerTls;
-use crate::agreement::{Agreement, AgreementError};
-use crate::allowance::Allowance;
+use super::token_review::Accounts;
 use crate::config::RootFiles;
+use crate::consensus::{Agreement, AgreementError};
 use crate::model::{Applied, Command, Mesh, Proposal};
+use crate::rate_limit::Allowance;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 
@@ -98,7 +98,7 @@ impl Authority {
         });
         stage.vital(
             "authority",
-            upkeep::run(Arc::clone(&inner), stage.stopping()),
+            reconcile::run(Arc::clone(&inner), stage.stopping()),
         );
         Self { inner }
     }

@@ -3,16 +3,16 @@
 use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
 
-use super::accounts::AccountError;
 use super::authority::ISSUER_LIFETIME;
-use super::lapsed::LapsedError;
-use super::request::RequestError;
+use super::csr::RequestError;
+use super::expired::LapsedError;
 use super::seal::SealError;
+use super::token_review::AccountError;
 use super::tokens::TokenError;
-use crate::agreement::AgreementError;
-use crate::allowance::TooOften;
+use crate::consensus::AgreementError;
 use crate::model::{IssuanceRecord, State};
 use crate::pki::{self, CertificateError, Names, P256Key, Purpose, Term};
+use crate::rate_limit::TooOften;
 
 /// A leaf is renewed between these parts of its life, at a time that the server draws: renewals of a whole mesh that
 /// started together spread out.

@@ -11,11 +11,11 @@ use xds_api::maille::v1::{
     BundleRequest, BundleResponse, CertifyRequest, CertifyResponse, SecretsRequest, SecretsResponse,
 };
 
-use super::accounts::AccountError;
 use super::authority::{Asking, Authority};
-use super::handout::{HandoutError, hand_out};
+use super::bootstrap_server::{HandoutError, hand_out};
 use super::issue::IssueError;
-use crate::agreement::AgreementError;
+use super::token_review::AccountError;
+use crate::consensus::AgreementError;
 use crate::model::State;
 use crate::tls::Caller;
 

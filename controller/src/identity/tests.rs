@@ -3,7 +3,7 @@
 
 mod disk;
 mod import;
-mod lapsed;
+mod expired;
 mod names;
 mod pods;
 mod rotation;
@@ -19,9 +19,9 @@ use rcgen::{CertificateParams, SanType};
 use rustls_pki_types::CertificateDer;
 
 use super::*;
-use crate::agreement::alone::Alone;
-use crate::agreement::{Agreement, AgreementError};
 use crate::config::RootFiles;
+use crate::consensus::alone::Alone;
+use crate::consensus::{Agreement, AgreementError};
 use crate::model::{Command, Proposal, TokenPurpose};
 use crate::peer_ca::Kek;
 use crate::pki::{self, Facts, P256Key};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kube::config::Kubeconfig;
 use kube::{Client, Config};
 
-use super::bounded::beginning;
+use super::timeout::beginning;
 
 /// Beyond it a server that took the connection and says nothing is given up.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);

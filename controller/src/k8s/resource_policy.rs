@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
-use super::known::{Known, Objects};
+use super::cache::{Known, Objects};
 use crate::supervise::Stage;
 
 /// The rules that a namespace sets for the requests and limits of its pods.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::grants::{GATEWAY_API, Grants};
-use crate::language::{Problem, Reading, value};
+use super::reference_grant::{GATEWAY_API, Grants};
+use crate::manifest::{Problem, Reading, value};
 use crate::model::kinds::http_route::mirror::{Place, placed_mut};
 use crate::model::kinds::http_route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
 use crate::model::kinds::{AnyObject, Metadata};

@@ -9,11 +9,11 @@ use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
-use super::catalogue::{Entry, Verdict, written_elsewhere};
+use super::resource_index::{Entry, Verdict, written_elsewhere};
 use super::routes::{self, CONTROLLER};
 use crate::capabilities::Audience;
-use crate::language::Problem;
-use crate::model::relations::{self, conditions};
+use crate::manifest::Problem;
+use crate::model::references::{self, conditions};
 use crate::model::{AnyObject, Kind, ObjectKey, State, Writer};
 
 /// What the API takes.
@@ -163,7 +163,7 @@ fn own(key: &ObjectKey, entry: &Entry, moment: &Moment<'_>) -> Option<Value> {
 /// Whether an object that the mesh has fits to the others.
 fn fitting(key: &ObjectKey, state: &State) -> Condition {
     let mesh = state.mesh();
-    let problems = relations::check(mesh, mesh, std::slice::from_ref(key));
+    let problems = references::check(mesh, mesh, std::slice::from_ref(key));
     let told = problems.iter();
     let told = told.map(|problem| format!("{}: {}", problem.path, problem.message));
     match problems.is_empty() {

@@ -7,12 +7,12 @@ use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::catalogue;
-use super::grants::Grants;
+use super::reference_grant::Grants;
+use super::resource_index;
 use super::routes::{self, Route};
 use super::versions;
 use crate::capabilities;
-use crate::language::{Problem, value};
+use crate::manifest::{Problem, value};
 use crate::model::limits::OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, State, Writer};
 
@@ -37,14 +37,14 @@ pub fn validate(object: &Value, state: &State) -> Validation {
     let Ok(object) = DynamicObject::deserialize(object) else {
         return Validation::default();
     };
-    let key = catalogue::key(kind, &object.metadata);
-    let metadata = catalogue::metadata(&key, &object.metadata);
+    let key = resource_index::key(kind, &object.metadata);
+    let metadata = resource_index::metadata(&key, &object.metadata);
     let spec = &object.data["spec"];
     let is_meant = !kind.is_route() || routes::services(spec).next().is_some();
     let size = spec.to_string().len();
     if is_meant && size > OBJECT_BYTES {
         return Validation {
-            warnings: vec![format!("spec: {}", catalogue::too_large(size))],
+            warnings: vec![format!("spec: {}", resource_index::too_large(size))],
             ..Validation::default()
         };
     }
@@ -81,7 +81,7 @@ pub fn validate(object: &Value, state: &State) -> Validation {
         }
     };
     if state.writer(kind, &key.name.namespace) == Some(Writer::People) {
-        told.warnings.push(catalogue::written_elsewhere(kind));
+        told.warnings.push(resource_index::written_elsewhere(kind));
     }
     told
 }

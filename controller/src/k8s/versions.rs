@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::book::Watched;
-use super::grants::GATEWAY_API;
+use super::pending::Watched;
+use super::reference_grant::GATEWAY_API;
 use crate::model::Kind;
 
 /// A kind that no version has had at so many looks in a row is gone. An API server that starts, or that is taking another definition, lacks it for a moment.

@@ -16,9 +16,9 @@ use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::book::{Key, Seen, Watched};
-use super::grants::GATEWAY_API;
-use super::slices::{self, Slices};
+use super::endpoint_slices::{self, Slices};
+use super::pending::{Key, Seen, Watched};
+use super::reference_grant::GATEWAY_API;
 use super::topology::{self, Zones};
 use super::translate;
 use super::versions::{Served, names};
@@ -163,7 +163,7 @@ pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<Sight>> {
     let mut list = None;
     let seen = |pod: Instance| Seen::Pod(Box::new(pod));
     let api = Api::<EndpointSlice>::all(client);
-    let config = watcher::Config::default().labels(slices::WRITTEN);
+    let config = watcher::Config::default().labels(endpoint_slices::WRITTEN);
     let watched = Watched::Slices;
     events_by(api, config, watched, move |event| {
         let lost =

@@ -101,9 +101,9 @@ impl Log {
 }
 
 pub(crate) fn puts(yaml: &str) -> Command {
-    let reading = crate::language::read([("test.yaml", yaml)]);
+    let reading = crate::manifest::read([("test.yaml", yaml)]);
     assert!(reading.problems.is_empty(), "{:?}", reading.problems);
-    let put = |written: &crate::language::Written| PutObject {
+    let put = |written: &crate::manifest::Written| PutObject {
         key: written.key.clone(),
         json: written.object.to_json(),
         expected: None,

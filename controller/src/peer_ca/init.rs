@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::copy::{new_secrets, write_copy};
+use super::bundle::{new_secrets, write_copy};
 use super::files::{NewDirectory, is_free};
 use super::grant::Grant;
 use super::secrets::{Secrets, SecretsError};

@@ -9,11 +9,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
-use super::comparison::Comparison;
+use super::divergence::Comparison;
 use super::log_store::LogStore;
-use super::machine::Machine;
 use super::network::{Network, Purpose};
 use super::settings::Settings;
+use super::state_machine::Machine;
 use super::types::{Membership, NodeId, Peer, Types};
 use crate::model::State;
 use crate::store::StoreError;

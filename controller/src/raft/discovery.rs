@@ -15,8 +15,8 @@ use tokio::time::MissedTickBehavior;
 
 use super::Raft;
 use super::addresses::Sighting;
+use super::bootstrap::say_hello;
 use super::core::Core;
-use super::formation::say_hello;
 use super::members::{MembersError, change_membership};
 use super::types::Peer;
 use crate::model::State;

@@ -12,13 +12,13 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
 
 use super::core::Core;
-use super::leader::CAUGHT_UP;
+use super::maintenance::CAUGHT_UP;
 use super::network::in_time;
 use super::status::answered_within;
 use super::types::{NodeId, Peer};
 use super::wire::{self, Wish};
 use super::{PAUSE, Raft};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, Proposal, TokenPurpose};
 

@@ -22,7 +22,7 @@ use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_client::PeerClient;
 
 use super::addresses::AddressBook;
-use super::machine::SnapshotData;
+use super::state_machine::SnapshotData;
 use super::types::{NodeId, Peer, Types, Vote};
 use super::wire::{self, WireError};
 use crate::peer_ca::SERVER_NAME;

@@ -19,10 +19,10 @@ use super::core::Core;
 use super::network::in_time;
 use super::types::NodeId;
 use super::{PAUSE, Raft, payload};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::model::limits::WRITE_BYTES;
 use crate::model::{Applied, Command, Proposal};
-use crate::store::space::Space;
+use crate::store::disk_space::Space;
 
 /// Proposals that wait at the leader; more callers than that wait to be let in.
 pub(super) const WAITING: usize = 16 << 10;

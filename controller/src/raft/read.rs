@@ -8,13 +8,13 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::confirm::{NO_MAJORITY, own_vote};
+use super::check_quorum::{NO_MAJORITY, own_vote};
 use super::core::Core;
 use super::network::in_time;
 use super::propose::Refused;
 use super::types::NodeId;
 use super::{PAUSE, Raft};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::model::State;
 
 /// How long a read may take, an election included.

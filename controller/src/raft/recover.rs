@@ -4,13 +4,13 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bootstrap::greet;
 use super::core::Stores;
-use super::formation::greet;
-use super::machine::{meta_of, replay};
 use super::network::Connections;
 use super::restore::{durable, led_by, new_incarnation, write_alone};
+use super::state_machine::{meta_of, replay};
 use super::types::{Membership, Payload, Peer};
-use super::{RaftError, Restored, Settings, lives, payload};
+use super::{RaftError, Restored, Settings, fencing, payload};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::directory::Directory;
@@ -118,7 +118,7 @@ impl Survivor {
         let voted = held.vote.map_or(0, |vote| vote.term);
         let written = held.last.map_or(0, |last| last.term);
         // Behind all that the others can have written, under an id that they do not know: what they say to this controller is not meant for it.
-        let index = lives::next(self.state.log_index());
+        let index = fencing::next(self.state.log_index());
         let position = Position {
             term: voted.max(written) + 1,
             leader: index,

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::machine::{blocking, header_of, size, write};
+use super::state_machine::{blocking, header_of, size, write};
 use super::types::{Membership, NodeId, Peer, StoredMembership, log_id};
 use super::{Consistency, Raft, RaftError};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::model::State;
 use crate::store::StoreError;
 use crate::store::directory::{Directory, Membership as Served};
+use crate::store::file_system::{Disk, Media};
 use crate::store::log::{
     Done, LogEngine, LogOptions, OnFailure, Position, SegmentLog, Vote, path_in,
 };
-use crate::store::media::{Disk, Media};
 use crate::store::snapshot::{SnapshotFile, Snapshots};
 
 /// The first member of a restored cluster. Its cluster id is new, so the number was never used in it.

@@ -17,14 +17,14 @@ use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_server::{Peer, PeerServer};
 
 use super::core::Core;
-use super::machine::SnapshotData;
 use super::network::LARGEST_MESSAGE;
 use super::propose::{Refused, WRITE_LIMIT};
+use super::state_machine::SnapshotData;
 use super::status::check_majority;
 use super::types::{NodeId, Types};
 use super::wire::{self, WireError};
-use super::{Raft, archive, confirm};
-use crate::agreement::RosterSource;
+use super::{Raft, check_quorum, issuance_archive};
+use crate::consensus::RosterSource;
 use crate::model::{Command, Proposal};
 use crate::peer_ca::PeerIdentity;
 use crate::tls::Caller;
@@ -256,11 +256,11 @@ impl Peer for Service {
         request: Request<proto::ConfirmRequest>,
     ) -> Result<Response<proto::ConfirmResponse>, Status> {
         let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let own = confirm::own_vote(&core).await;
+        let own = check_quorum::own_vote(&core).await;
         let own = own.map_err(|_| Status::unavailable("this controller is shutting down"))?;
         let (term, leader) = (request.get_ref().term, request.get_ref().leader);
         Ok(Response::new(proto::ConfirmResponse {
-            confirmed: confirm::confirms(own, term, leader),
+            confirmed: check_quorum::confirms(own, term, leader),
             time_millis: (self.raft.0.settings.clock)(),
         }))
     }
@@ -422,10 +422,10 @@ impl Peer for Service {
         request: Request<proto::IssuedHereRequest>,
     ) -> Result<Response<proto::IssuedHereResponse>, Status> {
         let core = self.member(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let records = archive::some(&core, request.get_ref().from).await;
+        let records = issuance_archive::some(&core, request.get_ref().from).await;
         let records = records.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::IssuedHereResponse {
-            records: archive::encoded(&records),
+            records: issuance_archive::encoded(&records),
         }))
     }
 }

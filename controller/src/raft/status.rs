@@ -8,7 +8,7 @@ use super::Raft;
 use super::core::Core;
 use super::network::in_time;
 use super::types::NodeId;
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::model::Member;
 use xds_api::maille::v1 as proto;
 

@@ -1,15 +1,15 @@
 //! Clusters in one process, over loopback and real TLS.
 
-mod archive;
-mod clients;
+mod issuance_archive;
+mod peer_queries;
 mod clock;
 mod cluster;
-mod comparison;
+mod divergence;
 mod conformance;
-mod level;
+mod feature_level;
 mod membership;
-mod moves;
-mod port;
+mod address_changes;
+mod peer_port;
 mod reads;
 mod recovery;
 mod restarts;

@@ -10,7 +10,7 @@ use tracing::{error, info, warn};
 use xds_api::maille::v1::LeaseId;
 
 use super::table::{Lease, Table};
-use crate::agreement::{Agreement, LeaseSink};
+use crate::consensus::{Agreement, LeaseSink};
 use crate::model::command::{EndInstances, InstanceEnd};
 use crate::model::{Command, Name, Proposal};
 use crate::supervise::Stage;

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use xds_api::maille::v1::LeaseId;
 
-use crate::agreement::Agreement;
+use crate::consensus::Agreement;
 use crate::supervise::Stage;
 
 /// How long renewals are gathered: far below a lease, and one call instead of thousands.

@@ -15,14 +15,14 @@ use xds_api::spiffe::SpiffeId;
 
 use super::LEASE;
 use super::renewals::Renewals;
-use crate::agreement::{Agreement, refusal_status};
-use crate::allowance::Allowance;
+use crate::consensus::{Agreement, refusal_status};
 use crate::model::command::{EndInstances, InstanceEnd};
 use crate::model::{
     Applied, Command, EnvoyListeners, Health, Instance, InstancePort, MeshMode, Name, Proposal,
     Protocol, State,
 };
 use crate::pki::Facts;
+use crate::rate_limit::Allowance;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::tls::Caller;

@@ -10,8 +10,8 @@ use xds_api::maille::v1::{self as wire, RegisterRequest, RenewRequest, WithdrawR
 
 use super::table::{Lease, Table};
 use super::*;
-use crate::agreement::alone::Alone;
-use crate::agreement::{Agreement, AgreementError};
+use crate::consensus::alone::Alone;
+use crate::consensus::{Agreement, AgreementError};
 use crate::model::{Command, Instance, Member, Name, Observe, Source};
 use crate::pki::{Facts, Term};
 use crate::supervise::Supervisor;

@@ -12,7 +12,7 @@ use rustix::fs::FlockOperation;
 use uuid::Uuid;
 
 use super::StoreError;
-use super::media::{self, Media};
+use super::file_system::{self, Media};
 
 const FORMAT: u32 = 1;
 const IDENTITY: &str = "identity";
@@ -91,7 +91,7 @@ pub struct Directory {
 impl Directory {
     /// Takes the directory, making it where there is none, and emptying it where its member has left.
     pub fn open(path: &Path, media: Arc<dyn Media>) -> Result<Self, StoreError> {
-        media::make_directory(media.as_ref(), path)?;
+        file_system::make_directory(media.as_ref(), path)?;
         let lock = lock(path)?;
         if path.join(LEFT).exists() {
             clear(path, media.as_ref())?;
@@ -170,7 +170,7 @@ impl Directory {
             membership: Some(membership),
             ..identity.clone()
         };
-        media::replace_file(
+        file_system::replace_file(
             self.media.as_ref(),
             &self.path.join(IDENTITY),
             render(&next).as_bytes(),
@@ -181,7 +181,7 @@ impl Directory {
 
     /// Writes down that it serves nobody any more: whoever opens it next begins anew.
     pub fn leave(&self) -> Result<(), StoreError> {
-        media::replace_file(self.media.as_ref(), &self.path.join(LEFT), &[])?;
+        file_system::replace_file(self.media.as_ref(), &self.path.join(LEFT), &[])?;
         let mut identity = self.identity.lock().expect("held for copies only");
         identity.membership = None;
         Ok(())
@@ -240,7 +240,7 @@ fn create(path: &Path, media: &dyn Media) -> Result<Identity, StoreError> {
         directory: DirectoryId::random(),
         membership: None,
     };
-    media::replace_file(media, &path.join(IDENTITY), render(&identity).as_bytes())?;
+    file_system::replace_file(media, &path.join(IDENTITY), render(&identity).as_bytes())?;
     Ok(identity)
 }
 
@@ -310,7 +310,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, StoreError> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::media::Disk;
+    use crate::store::file_system::Disk;
 
     fn membership(node: u64) -> Membership {
         Membership {

@@ -21,8 +21,8 @@ use bytes::Bytes;
 
 use super::StoreError;
 use super::directory::DirectoryId;
-use super::mark;
-use super::media::{self, Media};
+use super::file_system::{self, Media};
+use super::high_water_mark;
 use index::Index;
 use writer::{Job, Writer};
 
@@ -172,9 +172,9 @@ pub struct SegmentLog {
 impl SegmentLog {
     /// Makes an empty log in a directory that has none.
     pub fn create(options: &LogOptions) -> Result<(), StoreError> {
-        media::make_directory(options.media.as_ref(), &options.path)?;
+        file_system::make_directory(options.media.as_ref(), &options.path)?;
         if segment::list(&options.path)?.is_empty() {
-            mark::Mark::create(&options.path, options.media.as_ref())?;
+            high_water_mark::Mark::create(&options.path, options.media.as_ref())?;
             segment::create_first(options)?;
         }
         Ok(())

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::StoreError;
+use super::file_system::{self, Media};
 use super::log::{Position, SEGMENT_BYTES};
-use super::media::{self, Media};
 
 pub use format::{FORMAT, Header, LARGEST_CHUNK};
 pub use reader::{Inspection, SnapshotFile, inspect};
@@ -51,7 +51,7 @@ enum Offered {
 impl Snapshots {
     /// Opens the directory, verifies the snapshots from the newest on, and takes the first that is whole.
     pub fn open(path: &Path, media: Arc<dyn Media>) -> Result<Self, StoreError> {
-        media::make_directory(media.as_ref(), path)?;
+        file_system::make_directory(media.as_ref(), path)?;
         remove_unfinished(path)?;
         let mut current = None;
         let mut damage = None;

@@ -21,9 +21,9 @@ use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
 use super::StoreError;
+use super::file_system::{self, Media};
+use super::high_water_mark::Mark;
 use super::log::{Done, OnFailure};
-use super::mark::Mark;
-use super::media::{self, Media};
 use writer::{Job, Writer};
 
 /// sled's page cache. Its default is a gigabyte; the tables are small and read seldom.
@@ -96,7 +96,7 @@ impl Tables {
     ) -> Result<Self, StoreError> {
         // The directory alone says nothing: a first start may have been cut off behind it.
         let is_new = !path.join(DATABASE).exists();
-        media::make_directory(media.as_ref(), path)?;
+        file_system::make_directory(media.as_ref(), path)?;
         if is_new {
             Mark::create(path, media.as_ref())?;
         }
@@ -104,7 +104,7 @@ impl Tables {
         let mark = Mark::open(path)?;
         wait_for_lock(path)?;
         let (db, trees) = open_sled(path)?;
-        let file = media::open_file(&path.join(DATABASE))?;
+        let file = file_system::open_file(&path.join(DATABASE))?;
         let commits = verify(path, &trees, &mark)?;
         if is_new {
             make_durable(&db, &file, path, media.as_ref())?;

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
-use super::waiting::{Place, WaitingRoom};
+use super::handshake_limit::{Place, WaitingRoom};
 use crate::pki::{self, Facts};
 use crate::supervise::Stage;
 

@@ -10,11 +10,11 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
-use super::changes::{Names, Touched, Trace, Unit, touched};
+use super::invalidation::{Names, Touched, Trace, Unit, touched};
 use super::names::ServicePort;
-use super::roots::{Roots, Shared};
 use super::scope::{Client, Dialect, Scope};
 use super::translate::{Translated, looked_at, near_endpoints, routed, translate};
+use super::wildcard::{Roots, Shared};
 use crate::model::{Mesh, State};
 
 /// Changes that a stream can catch up with one by one; a stream further behind looks at everything it holds. More than

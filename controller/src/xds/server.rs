@@ -4,19 +4,19 @@
 //! The response side is written by hand, as an HTTP body of shared bytes: a resource that goes to a thousand streams is
 //! encoded once, and a large one is not even copied.
 
-pub(super) mod admission;
-mod burden;
+pub(super) mod auth;
+mod memory_quota;
 mod frames;
-mod gate;
-mod isolation;
+mod read_barrier;
+mod partition;
 mod metrics;
 pub(super) mod open;
 mod preview;
-mod questions;
+mod query;
 mod request;
 mod service;
 mod stream;
-mod told;
+mod csds;
 
 #[cfg(test)]
 mod tests;
@@ -36,16 +36,16 @@ use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{Preview, Proxy};
 use xds_api::mesh_version::MeshVersion;
 
-use self::gate::Gate;
-use self::isolation::Isolation;
 use self::metrics::XdsMetrics;
-use self::questions::Asker;
+use self::partition::Isolation;
+use self::query::Asker;
+use self::read_barrier::Gate;
 pub use self::service::Discovery;
 use self::stream::{PATIENCE, stuck};
 use super::cache::{Cache, Published};
+use super::clients::{Roster, Troubled};
 use super::hashes;
-use super::roster::{Roster, Troubled};
-use crate::agreement::Agreement;
+use crate::consensus::Agreement;
 use crate::model::{Command, State};
 use crate::quota::Quota;
 use crate::supervise::Stage;
@@ -106,7 +106,7 @@ impl Xds {
         let cache = Cache::new(&states.borrow_and_update());
         let (gate, gate_task) = Gate::new(agreement, stage.stopping());
         let roster = Arc::new(Roster::new(controller));
-        let memory = Quota::new("bytes of xDS streams", burden::MOST);
+        let memory = Quota::new("bytes of xDS streams", memory_quota::MOST);
         memory.count_in(metrics, "xds_streams_over_limit");
         let shared = Arc::new(Shared {
             stopping: stage.stopping(),
@@ -156,7 +156,7 @@ impl Xds {
         choice: impl Fn(&str) -> bool + Send + Sync + 'static,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status> {
-        told::client_status(&self.shared, Box::new(choice), contents).await
+        csds::client_status(&self.shared, Box::new(choice), contents).await
     }
 
     /// How many streams are open.

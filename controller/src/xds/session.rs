@@ -11,11 +11,11 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::cache::{Cache, Published};
+use super::dependencies::{Links, Reach};
 use super::names;
-use super::reach::{Links, Reach};
-use super::roots::Roots;
 use super::scope::{Client, Dialect, Own, Scope};
 use super::translate::{Link, Translated, envoy, identity, place};
+use super::wildcard::Roots;
 use crate::model::{Mesh, Name};
 
 /// The mesh as one client may see it.
@@ -332,12 +332,12 @@ impl Session {
     }
 }
 
-mod answers;
+mod acks;
 mod preview;
 mod sotw;
-mod told;
+mod csds;
 
-pub(crate) use answers::Answers;
+pub(crate) use acks::Answers;
 pub(crate) use preview::{Moment, Sent};
 
 #[cfg(test)]

@@ -2,14 +2,14 @@
 
 mod action;
 mod any;
-mod calls;
-mod connections;
+mod grpc_route;
+mod l4_route;
 mod cors;
 mod declared;
-mod dial;
-mod limits;
+mod upstream;
+mod cluster_policy;
 mod matching;
-mod nearness;
+mod locality;
 mod pods;
 mod policy;
 mod protocol;
@@ -17,7 +17,7 @@ mod rbac;
 mod readiness;
 mod revoked;
 mod rewrite;
-mod rules;
+mod authorization;
 mod workload;
 
 mod route;
@@ -34,7 +34,7 @@ use xds_api::type_url::TypeUrl;
 use super::names::{ListenerName, ServicePort, Split};
 use super::scope::Dialect;
 use crate::model::{Mesh, Name};
-pub(crate) use nearness::{looked_at, place};
+pub(crate) use locality::{looked_at, place};
 pub(super) use pods::Called;
 pub(crate) use policy::CONNECT_TIMEOUT;
 pub(crate) use workload::{identity, mtls_at};

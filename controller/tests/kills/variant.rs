@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use maille_controller::app::{self, Engine};
 use maille_controller::raft::{OpenLog, Timing};
+use maille_controller::store::file_system::{Disk, Media};
 use maille_controller::store::log::{LogEngine, LogOptions, SegmentLog};
-use maille_controller::store::media::{Disk, Media};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;

@@ -8,14 +8,14 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use maille_controller::store::media::Disk;
+use maille_controller::store::file_system::Disk;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
+use crate::expected::{Line, Promises};
+use crate::fault::Lie;
 use crate::image::{Mounted, Workshop};
-use crate::lie::Lie;
-use crate::promises::{Line, Promises};
 use crate::writer::{self, Store};
 
 /// Opening a store takes milliseconds; other tests may hold both cores.

@@ -11,8 +11,8 @@
 mod content;
 mod cut;
 mod image;
-mod lie;
-mod promises;
+mod fault;
+mod expected;
 mod writer;
 
 use std::process::ExitCode;
@@ -23,8 +23,8 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use cut::{Life, Outcome};
+use fault::Lie;
 use image::Workshop;
-use lie::Lie;
 
 /// Cuts that the product must stand, in lives of a few: a store that was cut must stand the next cut too.
 const LIVES: usize = 10;

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use maille_controller::store::StoreError;
 use maille_controller::store::directory::Directory;
+use maille_controller::store::file_system::Media;
 use maille_controller::store::log::{
     Done, LogEngine, LogOptions, OnFailure, SegmentLog, Vote, path_in,
 };
-use maille_controller::store::media::Media;
 use maille_controller::store::snapshot::{Header, Snapshots};
 use maille_controller::store::table::{Row, Table, Tables};
 
 use crate::content;
-use crate::lie::Lie;
-use crate::promises::Line;
+use crate::expected::Line;
+use crate::fault::Lie;
 
 /// The word that makes this program a writer.
 pub const WRITER: &str = "writer";

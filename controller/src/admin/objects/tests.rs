@@ -7,7 +7,7 @@ use xds_api::generated::google::rpc;
 
 use super::*;
 use crate::{
-    agreement::alone::Alone,
+    consensus::alone::Alone,
     model::{
         Command, Proposal,
         tests::{instance, route, service},

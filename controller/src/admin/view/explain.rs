@@ -2,8 +2,8 @@
 
 use xds_api::maille::v1::{ExplainResponse, FieldSchema};
 
-use crate::language::shape::{Absent, Field, Shape};
-use crate::language::{reference, tables};
+use crate::manifest::schema::{Absent, Field, Shape};
+use crate::manifest::{reference, schemas};
 use crate::model::Kind;
 
 /// Describes every field of a kind.
@@ -18,12 +18,12 @@ pub(in crate::admin) fn explain(kind: Kind) -> ExplainResponse {
     };
     let identity = "The object's name, namespace, labels and annotations.";
     let parts = vec![
-        object("metadata", identity, fields(tables::METADATA)),
-        object("spec", "The desired state.", fields(tables::spec(kind))),
+        object("metadata", identity, fields(schemas::METADATA)),
+        object("spec", "The desired state.", fields(schemas::spec(kind))),
     ];
     ExplainResponse {
         api_version: kind.api_version().to_owned(),
-        schema: Some(object(kind.name(), tables::about(kind), parts)),
+        schema: Some(object(kind.name(), schemas::about(kind), parts)),
     }
 }
 

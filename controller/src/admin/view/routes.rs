@@ -6,7 +6,7 @@ use super::Shown;
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     kinds::http_route::{BackendRef, ParentRef},
-    relations::{
+    references::{
         conditions::{Condition, conditions},
         routes::faults,
     },

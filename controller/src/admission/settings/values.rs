@@ -120,7 +120,7 @@ fn factor(suffix: &str) -> Option<f64> {
 
 /// `30s`, `2m` and their like.
 pub(super) fn span(text: &str, most: Duration) -> Result<Duration, String> {
-    let span = crate::language::duration::of_setting(text);
+    let span = crate::manifest::duration::of_setting(text);
     let span = span.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
     if span > most {
         return Err(format!(

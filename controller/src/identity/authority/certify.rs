@@ -9,10 +9,10 @@ use xds_api::maille::v1::LapsedCertificate;
 use xds_api::spiffe::SpiffeId;
 
 use super::{Authority, Standing};
-use crate::identity::accounts::{Account, AccountError};
+use crate::identity::csr::RequestedKey;
+use crate::identity::expired::{self, Claim};
 use crate::identity::issue::{self, Grant, IssueError, Issuing};
-use crate::identity::lapsed::{self, Claim};
-use crate::identity::request::RequestedKey;
+use crate::identity::token_review::{Account, AccountError};
 use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::model::{Mesh, Name, State, TokenPurpose, UnfitToken};
@@ -203,8 +203,8 @@ impl Authority {
         lapsed: &LapsedCertificate,
         key: &RequestedKey,
     ) -> Result<(Right, Arc<State>), IssueError> {
-        let leaf = lapsed::prove(lapsed, asking.request, &self.inner.server_tls)?;
-        lapsed::check_term(&leaf, self.renew_expired_for(), now())?;
+        let leaf = expired::prove(lapsed, asking.request, &self.inner.server_tls)?;
+        expired::check_term(&leaf, self.renew_expired_for(), now())?;
         // A read: its workload may have got another one a moment ago, at another controller.
         let state = self.inner.agreement.read().await?;
         let right = successor(&state, &leaf)?;
@@ -213,7 +213,7 @@ impl Authority {
             workload: asking.workload,
             key_sha256: pki::fingerprint(key.public_info()),
         };
-        lapsed::check_place(&state, &leaf, &claim, now())?;
+        expired::check_place(&state, &leaf, &claim, now())?;
         Ok((right, state))
     }
 }

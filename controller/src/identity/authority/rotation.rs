@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{Authority, Inner};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::identity::now;
 use crate::identity::rotation::{self, Due, RotationError};
 use crate::model::command::SetTrust;

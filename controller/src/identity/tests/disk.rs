@@ -8,8 +8,8 @@ use crate::model::command::SetTrust;
 use crate::peer_ca::{AdminCertificate, Grant, PeerTls, Secrets};
 use crate::raft::{Addresses, OpenLog, Raft, Settings, Timing, system_clock};
 use crate::store::directory::Directory;
+use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
-use crate::store::media::Disk;
 
 /// Everything under a directory, in one piece.
 fn everything(under: &Path) -> Vec<u8> {

@@ -3,8 +3,8 @@
 use kube::api::DynamicObject;
 
 use super::*;
-use crate::k8s::book::{Book, Key, Seen};
-use crate::k8s::catalogue::Catalogue;
+use crate::k8s::pending::{Book, Key, Seen};
+use crate::k8s::resource_index::Catalogue;
 use crate::model::tests::observe::crowd;
 use crate::model::tests::{Log, instance};
 use crate::model::{Command, MeshMode, Name, ObservedObject};

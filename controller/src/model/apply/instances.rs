@@ -6,7 +6,7 @@ use crate::model::{
     Applied, Instance, InstanceEntry, Refusal, RefusalCode, State,
     command::{EndInstances, ReportHealth},
     limits::{INSTANCE_ADDRESSES, INSTANCE_LABELS, INSTANCE_PORTS},
-    relations::service_account,
+    references::service_account,
 };
 
 impl State {

@@ -2,13 +2,13 @@
 
 use crate::model::{
     Command, Kind, ObjectProblem, Refusal, RefusalCode, State, command::StageObjects,
-    kinds::levels, limits::PROBLEMS,
+    kinds::feature_levels, limits::PROBLEMS,
 };
 
 impl State {
     /// Where an object, as JSON, says what not every controller reads yet, and what to do about it.
     pub fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
-        let (path, level) = levels::newer(kind, json, self.mesh.level)?;
+        let (path, level) = feature_levels::newer(kind, json, self.mesh.level)?;
         let members = self.members.values();
         let older = members.filter(|member| member.max_level < level);
         let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();

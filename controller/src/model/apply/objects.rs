@@ -7,7 +7,7 @@ use crate::model::{
     State,
     command::{DeleteObject, PutObject, WriteObjects},
     limits::{OBJECT_BYTES, OBJECTS_PER_WRITE, PROBLEMS},
-    relations,
+    references,
     rollout::Rollout,
     vip::RangeFull,
 };
@@ -129,7 +129,7 @@ fn range_full(full: RangeFull) -> Refusal {
 
 /// Whether what was touched fits to the rest.
 fn fit(older: &Mesh, newer: &Mesh, touched: &[ObjectKey]) -> Result<(), Refusal> {
-    let mut problems = relations::check(older, newer, touched);
+    let mut problems = references::check(older, newer, touched);
     let count = problems.len();
     if count == 0 {
         return Ok(());

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::model::{
     AnyObject, Applied, Instance, Kind, Mesh, Name, ObjectKey, Refusal, RefusalCode, State,
     command::{PutObject, WriteObjects},
+    k8s_sync::{Observe, ObservedObject, Source, Writer},
     limits::OBJECT_BYTES,
-    observation::{Observe, ObservedObject, Source, Writer},
 };
 
 use super::instances::check_instance;

@@ -15,8 +15,8 @@ use crate::model::{Applied, Command, Kind, Name, ObjectKey, Proposal, State};
 use crate::peer_ca::{AdminCertificate, Grant, PeerTls, Secrets, init};
 use crate::raft::{Addresses, OpenLog, Raft, Settings, Timing, system_clock};
 use crate::store::directory::Directory;
+use crate::store::file_system::{Disk, Media};
 use crate::store::log::OnFailure;
-use crate::store::media::{Disk, Media};
 use crate::supervise::Supervisor;
 
 /// How long a test waits for anything: generous, since machines are shared.

@@ -9,12 +9,12 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use crate::raft::log_store::LogStore;
-use crate::raft::machine::Machine;
+use crate::raft::state_machine::Machine;
 use crate::raft::types::Types;
 use crate::store::commit_hint::CommitHint;
 use crate::store::directory::DirectoryId;
+use crate::store::file_system::Disk;
 use crate::store::log::{LogOptions, OnFailure, SegmentLog};
-use crate::store::media::Disk;
 use crate::store::snapshot::Snapshots;
 use crate::store::table::Tables;
 

@@ -22,8 +22,8 @@ use crate::raft::status::answered_within;
 use crate::raft::wire::Wish;
 use crate::raft::{MembersError, Raft};
 use crate::store::directory::Directory;
-use crate::store::media::Disk;
-use crate::store::media::tests::Crowded;
+use crate::store::file_system::Disk;
+use crate::store::file_system::tests::Crowded;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_controllers_form_a_cluster_in_any_order_and_any_takes_a_write() {

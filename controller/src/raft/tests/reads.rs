@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, NAMES, PATIENCE, has, until, written};
 use crate::raft::Consistency;
-use crate::raft::confirm::own_vote;
+use crate::raft::check_quorum::own_vote;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_controller_reads_what_was_written_through_another() {

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, NAMES, PATIENCE, granted, has, other_than, until, write, written};
-use crate::agreement::AgreementError;
+use crate::consensus::AgreementError;
 use crate::raft::propose::{IN_FLIGHT, Refused};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,12 +10,12 @@ use xds_api::maille::v1::SnapshotPart;
 use super::cluster::{Cluster, NAMES, PATIENCE, has, other_than, outgrown, until, written};
 use crate::model::State;
 use crate::peer_ca::{AdminCertificate, Grant, Secrets, init};
-use crate::raft::confirm::own_vote;
+use crate::raft::check_quorum::own_vote;
 use crate::raft::restore;
 use crate::raft::types::{SnapshotMeta, StoredMembership, log_id, vote};
 use crate::raft::wire::encode_snapshot;
+use crate::store::file_system::tests::Crowded;
 use crate::store::log::Position;
-use crate::store::media::tests::Crowded;
 use crate::store::snapshot::inspect;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,8 +12,8 @@ use super::record::{self, Change, Parsed, Record};
 use super::segment::{self, HEADER_BYTES, Header, Place};
 use super::{LogOptions, Position};
 use crate::store::StoreError;
-use crate::store::mark::Mark;
-use crate::store::media::open_file;
+use crate::store::file_system::open_file;
+use crate::store::high_water_mark::Mark;
 
 /// How far ahead a sequence number after a torn record can be: far more than one group of writes holds.
 const SEQUENCE_WINDOW: u64 = 1 << 24;

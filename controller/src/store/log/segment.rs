@@ -14,7 +14,7 @@ use super::record::{self, Parsed};
 use super::{Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
 use crate::store::directory::DirectoryId;
-use crate::store::media::{self, Media};
+use crate::store::file_system::{self, Media};
 
 const MAGIC: &[u8; 8] = b"MAILLELG";
 const FORMAT: u32 = 1;
@@ -135,7 +135,7 @@ pub(super) fn begin(
 ) -> Result<File, StoreError> {
     let spare = directory.join(SPARE);
     let path = file_path(directory, header.number);
-    let file = media::open_file(&spare)?;
+    let file = file_system::open_file(&spare)?;
     file.write_all_at(&encode_header(header), 0)
         .map_err(|e| StoreError::io("write", &spare, e))?;
     media

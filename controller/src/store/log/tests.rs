@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
 
 use super::*;
-use crate::store::media::Disk;
-use crate::store::media::tests::Panicking;
+use crate::store::file_system::Disk;
+use crate::store::file_system::tests::Panicking;
 
 const SMALL_SEGMENT: u64 = 64 << 10;
 

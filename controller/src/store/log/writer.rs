@@ -14,7 +14,7 @@ use super::recover::Tail;
 use super::segment::{self, HEADER_BYTES, Header, Place};
 use super::{Done, Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
-use crate::store::mark::{Mark, Water};
+use crate::store::high_water_mark::{Mark, Water};
 
 /// Bytes after which a group is synced even if more jobs wait: bounds how long the first of them waits.
 const GROUP_BYTES: usize = 4 << 20;

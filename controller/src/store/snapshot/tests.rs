@@ -4,7 +4,7 @@
 use std::fs;
 
 use super::*;
-use crate::store::media::Disk;
+use crate::store::file_system::Disk;
 
 fn header(index: u64) -> Header {
     Header {

@@ -9,7 +9,7 @@ use aws_lc_rs::digest;
 use super::format::{self, Header, LARGEST_CHUNK};
 use super::reader::{SnapshotFile, inspect};
 use crate::store::StoreError;
-use crate::store::media::Media;
+use crate::store::file_system::Media;
 
 /// A snapshot being written.
 pub struct Writer {

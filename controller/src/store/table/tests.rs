@@ -5,8 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::store::media::Disk;
-use crate::store::media::tests::{Crowded, Panicking};
+use crate::store::file_system::Disk;
+use crate::store::file_system::tests::{Crowded, Panicking};
 
 fn open(path: &Path) -> Result<Tables, StoreError> {
     Tables::open(path, Arc::new(Disk), OnFailure(Arc::new(|_| ())))

@@ -11,9 +11,9 @@ use bytes::Bytes;
 
 use super::{COMMITS, LARGEST_VALUE, Row, Table, failure, row};
 use crate::store::StoreError;
+use crate::store::file_system::Media;
+use crate::store::high_water_mark::{Mark, Water};
 use crate::store::log::{Done, OnFailure};
-use crate::store::mark::{Mark, Water};
-use crate::store::media::Media;
 
 /// Idle time after which rows that were only noted become durable and the mark moves.
 const IDLE: Duration = Duration::from_secs(1);

@@ -23,7 +23,7 @@ use crate::model::State;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::tls::Link;
-use crate::xds::server::admission::{admit, proved};
+use crate::xds::server::auth::{admit, proved};
 use crate::xds::server::open::{first, until};
 
 /// The largest report: an Envoy that names tens of thousands of clusters.

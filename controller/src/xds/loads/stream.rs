@@ -15,7 +15,7 @@ use super::report;
 use super::service::Shared;
 use crate::tls::Link;
 use crate::xds::scope::Own;
-use crate::xds::server::admission::not_revoked;
+use crate::xds::server::auth::not_revoked;
 
 /// Reports that may come early: the first at once, and some that have waited for the connection.
 const EARLY: u32 = 8;

@@ -14,13 +14,13 @@ use xds_api::node::Claim;
 use xds_api::services::Service;
 
 use super::Shared;
-use super::admission::{admit, not_revoked, proved};
-use super::burden::Burden;
+use super::auth::{admit, not_revoked, proved};
+use super::memory_quota::Burden;
 use super::request::{Asked, RequestDecoder};
 use super::stream::{BEAT, Oddities, Stream};
 use crate::tls::Link;
 use crate::xds::cache::Published;
-use crate::xds::roster::Client;
+use crate::xds::clients::Client;
 use crate::xds::scope::Dialect;
 use crate::xds::session::Session;
 

@@ -10,8 +10,8 @@ use tonic::Status;
 use xds_api::maille::v1 as api;
 
 use super::Shared;
-use super::questions::{Question, Respondent};
-use crate::agreement::refusal_status;
+use super::query::{Question, Respondent};
+use crate::consensus::refusal_status;
 use crate::model::{Command, State};
 use crate::xds::cache::{Cache, Published};
 use crate::xds::scope::Dialect;

@@ -21,16 +21,16 @@ use xds_api::services::Service;
 use xds_api::type_url::TypeUrl;
 
 use super::Shared;
-use super::admission::not_revoked;
-use super::burden::Burden;
+use super::auth::not_revoked;
 use super::frames::frames;
-use super::isolation::Isolation;
+use super::memory_quota::Burden;
 use super::metrics::Labels;
-use super::questions::{Questions, Respondent};
+use super::partition::Isolation;
+use super::query::{Questions, Respondent};
 use super::request::Asked;
 use crate::tls::Link;
 use crate::xds::cache::Published;
-use crate::xds::roster::Entry;
+use crate::xds::clients::Entry;
 use crate::xds::scope::Dialect;
 use crate::xds::session::Session;
 

@@ -1,9 +1,9 @@
 //! Streams over loopback: the native proxy's with the fake client of `xds-api`, the other forms by hand.
 #![allow(clippy::unwrap_used)]
 
-mod forms;
+mod variants;
 mod loads;
-mod stage;
+mod harness;
 
 use std::sync::atomic::Ordering;
 
@@ -13,9 +13,9 @@ use xds_api::node::{Claim, ENVOY_AGENT, NATIVE_AGENT};
 use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
-use self::stage::{Stage, WEB, caller, claim};
-use super::admission::admit;
-use super::burden::{Burden, MOST};
+use self::harness::{Stage, WEB, caller, claim};
+use super::auth::admit;
+use super::memory_quota::{Burden, MOST};
 use super::*;
 use crate::xds::translate::native::tests::sample;
 

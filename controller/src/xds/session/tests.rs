@@ -1,7 +1,7 @@
 //! Streams by hand: what a subscription brings, and what a change of the mesh does.
 #![allow(clippy::unwrap_used)]
 
-mod nearness;
+mod locality;
 mod pods;
 
 use std::collections::BTreeSet;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1::Protocol;
 use xds_api::maille::v1::authorization_rule::Action;
 
+use super::authorization::{Rules, target_port};
 use super::protocol::{may_be_opaque, protocol};
 use super::rbac::about_requests;
-use super::rules::{Rules, target_port};
 use super::workload::{instance, protocols, spec};
 use crate::model::kinds::ServicePort;
 use crate::model::{Kind, Mesh, Name, ObjectKey};

@@ -6,7 +6,7 @@
 mod access_log;
 pub(in crate::xds) mod action;
 mod authorization;
-mod callers;
+mod allowed_peers;
 mod chain;
 mod cluster;
 pub(super) mod endpoints;
@@ -29,7 +29,7 @@ use xds_api::envoy::config::route::v3::RouteConfiguration;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::connections::NOWHERE;
+use super::l4_route::NOWHERE;
 use super::{Link, Translated, pods, route, workload};
 use crate::model::{Instance, Mesh, Name};
 use crate::xds::names::{
@@ -68,7 +68,7 @@ pub(crate) fn translate(
             None => endpoints::translate(mesh, name.clone(), &ServicePort::parse(&name)?, ""),
         },
         TypeUrl::Secret => match Callers::parse(&name) {
-            Some(callers) => callers::translate(mesh, name, &callers),
+            Some(callers) => allowed_peers::translate(mesh, name, &callers),
             None => secret::translate(mesh, name),
         },
         TypeUrl::Extension => match Split::parse(&name) {

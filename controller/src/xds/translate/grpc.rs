@@ -5,10 +5,10 @@
 
 mod cluster;
 pub(super) mod endpoints;
-mod manager;
+mod hcm;
 mod route;
-mod serving;
-mod target;
+mod server_listener;
+mod api_listener;
 mod tls;
 
 use std::sync::Arc;
@@ -32,8 +32,10 @@ pub(crate) fn translate(
     let name = name.clone();
     match kind {
         TypeUrl::Listener => match ListenerName::parse(&name)? {
-            ListenerName::Target(port) => target::translate(mesh, name, &port),
-            ListenerName::Serving(workload, at) => serving::translate(mesh, name, &workload, at),
+            ListenerName::Target(port) => api_listener::translate(mesh, name, &port),
+            ListenerName::Serving(workload, at) => {
+                server_listener::translate(mesh, name, &workload, at)
+            }
             _ => None,
         },
         TypeUrl::Route => route::translate(mesh, name.clone(), &ServicePort::parse(&name)?, client),

@@ -13,8 +13,8 @@ use xds_api::envoy::r#type::matcher::v3::{PathMatcher, RegexMatcher, StringMatch
 use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
+use super::authorization::Rules;
 use super::revoked;
-use super::rules::Rules;
 use crate::model::Mesh;
 use crate::xds::names::Authorization;
 use crate::xds::scope::Dialect;

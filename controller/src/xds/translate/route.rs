@@ -14,7 +14,7 @@ use super::action::{Actions, NO_BACKEND, UNAVAILABLE};
 use super::matching::{Precedence, precedence, route_match};
 use super::policy::policy;
 use super::protocol::{may_be_http, protocol_of};
-use super::{calls, cors};
+use super::{cors, grpc_route};
 use crate::capabilities::{Feature, Kept};
 use crate::model::kinds::http_route::cors::among;
 use crate::model::kinds::http_route::{Filter, Match, Rule};
@@ -173,13 +173,14 @@ fn requests<'a>(route: &'a Name, spec: &'a HttpRouteSpec) -> Vec<Candidate<'a>> 
 fn calls<'a>(route: &'a Name, spec: &'a GrpcRouteSpec, level: u32) -> Vec<Candidate<'a>> {
     let mut all = Vec::new();
     for (rule_number, rule) in spec.rules.iter().enumerate() {
-        let conditions = or_any(&rule.matches).map(|one| calls::without_leading_dot(one, level));
+        let conditions =
+            or_any(&rule.matches).map(|one| grpc_route::without_leading_dot(one, level));
         all.extend(conditions.map(|condition| Candidate {
             route,
             rule_number,
             rule: Cow::Owned(rule.forward()),
-            precedence: calls::precedence(&condition),
-            condition: calls::as_request(&condition),
+            precedence: grpc_route::precedence(&condition),
+            condition: grpc_route::as_request(&condition),
             without: UNAVAILABLE,
         }));
     }

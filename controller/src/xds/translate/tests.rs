@@ -13,7 +13,7 @@ use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::ClusterSpecifier;
 
-use super::connections::NOWHERE;
+use super::l4_route::NOWHERE;
 use super::*;
 use crate::model::tests::observe::{crowd, own_settings, pod, shop, source};
 use crate::model::tests::{Log, puts};
@@ -23,7 +23,7 @@ mod cached;
 mod declared;
 mod exposure;
 mod opaque_ports;
-mod promises;
+mod capabilities;
 mod readiness;
 
 const SERVICES: &str = "

@@ -11,7 +11,7 @@ use xds_api::load_metrics::SENDS_ALL;
 use xds_api::maille::v1 as api;
 use xds_api::node::NATIVE_AGENT;
 
-use super::stage::{Stage, WEB, claim};
+use super::harness::{Stage, WEB, claim};
 use super::*;
 
 /// A client of load reports: its half of the stream, and what it was told.

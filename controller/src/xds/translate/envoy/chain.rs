@@ -23,7 +23,7 @@ use xds_api::envoy::r#type::v3::Int32Range;
 use xds_api::google::protobuf::{self, BoolValue};
 
 use super::super::any::{number, pack};
-use super::super::dial::address;
+use super::super::upstream::address;
 
 /// How long a listener waits for a client's first bytes where it must see them. A protocol in which the server speaks first waits as long at a port
 /// whose protocol nobody declared.

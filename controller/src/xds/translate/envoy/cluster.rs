@@ -29,11 +29,11 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::super::any::{duration, number, pack};
-use super::super::limits::{BUDGET_PERCENT, budget, nearest, outliers, thresholds};
+use super::super::cluster_policy::{BUDGET_PERCENT, budget, nearest, outliers, thresholds};
 use super::super::policy::{Policy, policy};
 use super::super::protocol::{may_be_opaque, protocol_of};
 use super::super::workload::{protocols, spec};
-use super::super::{Translated, dial};
+use super::super::{Translated, upstream};
 use super::endpoints::meshed;
 use super::tls::{clear, upstream};
 use super::{NOWHERE, OPAQUE, PASSTHROUGH, application, chain, opaque_cluster, pod, registered};
@@ -237,7 +237,7 @@ fn plain(name: &str) -> Cluster {
 
 fn one_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment {
     let endpoint = Endpoint {
-        address: dial::address(address),
+        address: upstream::address(address),
         ..Default::default()
     };
     let endpoint = LbEndpoint {

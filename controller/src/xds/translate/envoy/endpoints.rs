@@ -8,8 +8,8 @@ use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use xds_api::envoy::config::endpoint::v3::{Endpoint as EnvoyEndpoint, LbEndpoint};
 use xds_api::google::protobuf::{Struct, Value, value};
 
-use super::super::dial::{self, address};
-use super::super::{Translated, nearness};
+use super::super::upstream::{self, address};
+use super::super::{Translated, locality};
 use crate::model::{Endpoint, Health, Mesh, MeshMode};
 use crate::xds::names::ServicePort;
 
@@ -23,7 +23,7 @@ pub(in crate::xds::translate) fn translate(
     port: &ServicePort,
     here: &str,
 ) -> Option<Translated> {
-    nearness::endpoints(mesh, name, port, here, lb_endpoint)
+    locality::endpoints(mesh, name, port, here, lb_endpoint)
 }
 
 /// What marks an endpoint that is called over mutual TLS.
@@ -45,9 +45,9 @@ pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
     };
     let is_meshed = endpoint.mesh != MeshMode::None;
     let host = EnvoyEndpoint {
-        address: address(dial::at(endpoint)?),
+        address: address(upstream::at(endpoint)?),
         hostname: if is_meshed {
-            dial::sni(endpoint.port)
+            upstream::sni(endpoint.port)
         } else {
             String::new()
         },

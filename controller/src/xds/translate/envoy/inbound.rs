@@ -12,13 +12,13 @@ use xds_api::type_url::TypeUrl;
 
 use super::super::any::number;
 use super::super::declared::served;
-use super::super::dial::sni;
 use super::super::protocol::{may_be_http, may_be_opaque};
+use super::super::upstream::sni;
 use super::super::workload::{access_log, mtls, overrides, protocols, spec};
 use super::super::{Link, Translated, revoked};
 use super::access_log::Log;
 use super::tls::{from_anybody, from_callers};
-use super::{NOWHERE, application_cluster, authorization, callers, chain, http, registered};
+use super::{NOWHERE, allowed_peers, application_cluster, authorization, chain, http, registered};
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, Callers};
@@ -167,7 +167,7 @@ impl Port<'_> {
             may_be_http(self.protocol).then(|| chain("http", inspected, vec![self.http(CLEAR)]));
         let opaque = may_be_opaque(self.protocol).then(|| {
             // Who comes in clear has no name for a handshake to ask. Where the rules come to deny all of them, it is right that this chain ends.
-            let filters = match callers::nameless_may(self.mesh, self.workload, self.number) {
+            let filters = match allowed_peers::nameless_may(self.mesh, self.workload, self.number) {
                 true => {
                     let log = self.log(CLEAR).connections();
                     self.opaque(&self.cluster(), &self.cluster(), log)

@@ -11,9 +11,9 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::super::any::number;
-use super::super::connections::{by_name, is_routed, spoken};
-use super::super::dial::address;
+use super::super::l4_route::{by_name, is_routed, spoken};
 use super::super::protocol::{may_be_http, may_be_opaque};
+use super::super::upstream::address;
 use super::super::workload::spec;
 use super::super::{Link, Translated};
 use super::chain::{self, no, yes};

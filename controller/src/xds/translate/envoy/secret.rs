@@ -12,7 +12,7 @@ use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::resource::Resource;
 
 use super::super::Translated;
-use super::super::dial::identities;
+use super::super::upstream::identities;
 use super::tls::uri;
 use crate::model::{Mesh, Name};
 use crate::pki;

@@ -11,7 +11,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::super::Translated;
 use super::super::any::pack;
-use super::super::connections::Split;
+use super::super::l4_route::Split;
 use super::super::protocol::{may_be_opaque, protocol_of};
 use super::{chain, opaque_cluster};
 use crate::model::Mesh;

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access_log;
-mod callers;
+mod allowed_peers;
 mod paths;
 mod pods;
 

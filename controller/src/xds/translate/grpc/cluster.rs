@@ -12,10 +12,10 @@ use xds_api::type_url::TypeUrl;
 
 use super::super::Translated;
 use super::super::any::{ads, here, number};
-use super::super::dial::identities;
-use super::super::limits::outliers;
+use super::super::cluster_policy::outliers;
 use super::super::policy::policy;
 use super::super::protocol::protocol_of;
+use super::super::upstream::identities;
 use super::tls::upstream;
 use super::{NOWHERE, called};
 use crate::model::Mesh;

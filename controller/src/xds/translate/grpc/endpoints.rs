@@ -12,7 +12,7 @@ use xds_api::resource::Resource;
 
 use super::super::any::number;
 use super::super::protocol::protocol_of;
-use super::super::{Translated, dial, nearness};
+use super::super::{Translated, locality, upstream};
 use super::{NOWHERE, called};
 use crate::model::{Endpoint, Health, Mesh, MeshMode};
 use crate::xds::names::ServicePort;
@@ -31,8 +31,8 @@ pub(in crate::xds::translate) fn translate(
     // Draining endpoints come last, so that none displaces a ready one at the same address.
     endpoints.sort_by_key(|one| one.draining);
     let may_serve = |one: &Endpoint| one.health == Health::Healthy || one.draining;
-    endpoints.retain(|one| may_serve(one) && known.insert(dial::at(one)));
-    let groups = nearness::seen(mesh, port, here, endpoints, lb_endpoint);
+    endpoints.retain(|one| may_serve(one) && known.insert(upstream::at(one)));
+    let groups = locality::seen(mesh, port, here, endpoints, lb_endpoint);
     Some(assignment(name, groups.into_iter().map(weighted).collect()))
 }
 
@@ -62,10 +62,10 @@ fn weighted(group: LocalityLbEndpoints) -> LocalityLbEndpoints {
 fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
     let hostname = match endpoint.mesh {
         MeshMode::None => String::new(),
-        _ => dial::sni(endpoint.port),
+        _ => upstream::sni(endpoint.port),
     };
     let host = EnvoyEndpoint {
-        address: dial::address(dial::at(endpoint)?),
+        address: upstream::address(upstream::at(endpoint)?),
         hostname,
     };
     Some(LbEndpoint {

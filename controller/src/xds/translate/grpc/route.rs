@@ -19,7 +19,7 @@ use xds_api::google::protobuf::Duration;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::calls::POST;
+use super::super::grpc_route::POST;
 use super::super::matching::{METHOD, route_match};
 use super::super::{Translated, route};
 use super::NOWHERE;

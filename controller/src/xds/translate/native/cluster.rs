@@ -12,7 +12,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::super::Translated;
 use super::super::any::{ads, duration, metadata};
-use super::super::limits::{nearest, outliers, thresholds};
+use super::super::cluster_policy::{nearest, outliers, thresholds};
 use super::super::policy::{Policy, policy};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer};

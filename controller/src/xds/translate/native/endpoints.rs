@@ -10,7 +10,7 @@ use xds_api::maille::v1::{self, EndpointExtra};
 
 use super::super::Translated;
 use super::super::any::metadata;
-use super::super::{dial, nearness};
+use super::super::{locality, upstream};
 use crate::model::{Endpoint, Health, Mesh, MeshMode};
 use crate::xds::names::ServicePort;
 
@@ -21,7 +21,7 @@ pub(in crate::xds::translate) fn translate(
     port: &ServicePort,
     here: &str,
 ) -> Option<Translated> {
-    nearness::endpoints(mesh, name, port, here, lb_endpoint)
+    locality::endpoints(mesh, name, port, here, lb_endpoint)
 }
 
 /// Nothing where the health is not known yet: such an endpoint gets no traffic.
@@ -33,7 +33,7 @@ pub(super) fn lb_endpoint(endpoint: &Endpoint) -> Option<LbEndpoint> {
     };
     let at = SocketAddr::new(*endpoint.addresses.first()?, endpoint.port);
     let host = envoy::Endpoint {
-        address: dial::address(at),
+        address: upstream::address(at),
         ..Default::default()
     };
     let extra = EndpointExtra {

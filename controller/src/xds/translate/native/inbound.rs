@@ -9,8 +9,8 @@ use xds_api::resource::Resource;
 
 use super::super::Translated;
 use super::super::any::metadata;
+use super::super::authorization::Rules;
 use super::super::declared::served;
-use super::super::rules::Rules;
 use super::super::workload::{access_log, identity, mtls, overrides, spec};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::{self, Mesh, Name};

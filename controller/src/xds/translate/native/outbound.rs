@@ -16,7 +16,7 @@ use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
 use super::super::any::{ads, metadata, pack};
-use super::super::connections::{Split, by_name, spoken};
+use super::super::l4_route::{Split, by_name, spoken};
 use super::super::protocol::{may_be_http, may_be_opaque};
 use super::super::{Link, Translated};
 use crate::model::Mesh;

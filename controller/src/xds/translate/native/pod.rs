@@ -5,7 +5,7 @@ use std::sync::Arc;
 use xds_api::maille::v1::Outbound;
 
 use super::super::Translated;
-use super::super::connections::Split;
+use super::super::l4_route::Split;
 use super::super::pods::Called;
 use super::cluster;
 use super::outbound::{self, Opaque};

@@ -20,7 +20,7 @@ use crate::model::tests::{Log, instance, puts};
 use crate::model::{Command, Name};
 
 mod pods;
-mod rehearsals;
+mod audit;
 
 /// A mesh with something of everything.
 pub(crate) fn sample_text() -> String {

@@ -1,0 +1,217 @@
+//! What a person writes, as objects of the mesh: YAML or JSON, one or several documents.
+//!
+//! Everything that is wrong is reported at once, with file, line, column, the field's path and what to do. A document
+//! is read as a tree, walked along its kind's table of fields, turned into its strict type, and looked at as a whole.
+//! Whether objects fit to each other and to the mesh is `model::relations`' question, and asked where they are written.
+
+pub mod validate;
+pub mod crd;
+pub(crate) mod duration;
+mod foreign;
+pub mod format;
+mod input;
+pub mod kind;
+mod list;
+mod namespace;
+pub mod node;
+mod normalize;
+pub mod problem;
+pub mod reference;
+pub mod schema;
+pub mod schemas;
+pub mod value;
+
+use crate::model::{
+    AnyObject, Kind, Name, ObjectKey,
+    kinds::{
+        http_route::mirror::placed_mut,
+        mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
+    },
+    limits::OBJECT_BYTES,
+};
+use format::Format;
+pub use input::{read, read_bytes};
+use node::{Node, NodeExt, Value};
+use normalize::Skip;
+use problem::Findings;
+pub use problem::Problem;
+use schema::{Shape, walk};
+
+/// What a set of documents says.
+#[derive(Debug, Default)]
+pub struct Reading {
+    /// The objects, in the order of the text; complete only where there are no problems.
+    pub objects: Vec<Written>,
+    /// Everything that is wrong.
+    pub problems: Vec<Problem>,
+    /// What is legal and probably not meant.
+    pub warnings: Vec<Problem>,
+    /// The number of objects that do not concern the mesh. Each has a warning.
+    pub skipped: usize,
+    /// The skipped objects of the mesh's own kinds. An earlier version of one may be stored.
+    /// The namespace is empty where the document has none.
+    pub skipped_keys: Vec<ObjectKey>,
+    /// The memory of the parsed documents, in bytes.
+    pub memory: usize,
+}
+
+/// An object and where it was written.
+#[derive(Debug)]
+pub struct Written {
+    /// What it is called.
+    pub key: ObjectKey,
+    /// The object.
+    pub object: AnyObject,
+    file: String,
+    node: Node,
+}
+
+impl Written {
+    /// A problem with a field of this object, at the field's place in the text.
+    pub fn problem(&self, path: &str, message: impl Into<String>) -> Problem {
+        Problem {
+            file: self.file.clone(),
+            position: self.node.nearest(path),
+            path: path.to_owned(),
+            message: message.into(),
+        }
+    }
+}
+
+fn key(object: &AnyObject) -> ObjectKey {
+    let metadata = object.metadata();
+    ObjectKey::new(
+        object.kind(),
+        Name::new(metadata.namespace.as_str(), metadata.name.as_str()),
+    )
+}
+
+/// An object with more values than this exceeds `OBJECT_BYTES` as JSON. Counting them first avoids
+/// copies of a huge tree.
+const OBJECT_VALUES: usize = OBJECT_BYTES / 2;
+
+/// Validates one object. Returns `None` if `findings` has errors.
+fn document(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject>, Skip> {
+    if !matches!(node.value, Value::Map(_)) {
+        let message = format!(
+            "expected an object with apiVersion, kind, metadata and spec, found {}",
+            node.describe()
+        );
+        findings.error(node.position, "", message);
+        return Ok(None);
+    }
+    let Some(kind) = kind::of(node, findings)? else {
+        return Ok(None);
+    };
+    normalize::object(node, kind, findings)?;
+    let too_large = |findings: &mut Findings| {
+        let message = format!("this {kind} is above the limit of {OBJECT_BYTES} bytes; split it");
+        findings.error(node.nearest("metadata.name"), "", message);
+        Ok(None)
+    };
+    if node.count() > OBJECT_VALUES {
+        return too_large(findings);
+    }
+    check_fields(node, kind, findings);
+    if !findings.errors.is_empty() {
+        return Ok(None);
+    }
+    let Some(object) = typed(node, kind, findings) else {
+        return Ok(None);
+    };
+    if object.to_json().len() > OBJECT_BYTES {
+        return too_large(findings);
+    }
+    validate::object(&object, node, findings);
+    Ok(findings.errors.is_empty().then_some(object))
+}
+
+fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
+    let mut seen = std::collections::BTreeSet::new();
+    for (key, value) in node.entries() {
+        match key.name.as_str() {
+            name if !seen.insert(name) => {
+                let message = format!("duplicate key `{name}`; separate objects with `---`");
+                findings.error(key.position, name, message);
+            }
+            "apiVersion" | "kind" => {}
+            "metadata" => {
+                walk(
+                    value,
+                    &Shape::Object(schemas::METADATA),
+                    "metadata",
+                    findings,
+                );
+                check_name(value, kind, findings);
+            }
+            "spec" => walk(value, &Shape::Object(schemas::spec(kind)), "spec", findings),
+            other => {
+                let message = format!(
+                    "unknown field `{other}`; valid fields: apiVersion, kind, metadata, spec"
+                );
+                findings.error(key.position, other, message);
+            }
+        }
+    }
+    for field in ["metadata", "spec"] {
+        if node.get(field).is_none() {
+            findings.error(node.position, field, format!("`{field}` is missing"));
+        }
+    }
+}
+
+/// Applies the rules that some kinds add to those of every name.
+fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
+    let name = metadata.get("name").and_then(Node::text);
+    let Some(name) = name.filter(|name| Format::Subdomain.check(name).is_ok()) else {
+        return;
+    };
+    let checked = match kind {
+        Kind::Service => Format::Label.check(name),
+        Kind::MeshSettings if name != SETTINGS_NAME => Err(format!(
+            "a mesh has only one MeshSettings; its name must be `{SETTINGS_NAME}`"
+        )),
+        _ => Ok(()),
+    };
+    if let Err(message) = checked {
+        findings.error(metadata.nearest("name"), "metadata.name", message);
+    }
+}
+
+fn typed(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> {
+    let mut json = node.to_strict_json();
+    json["apiVersion"] = kind.api_version().into();
+    if kind == Kind::MeshSettings {
+        json["metadata"]["namespace"] = SETTINGS_NAMESPACE.into();
+    }
+    match AnyObject::from_json(kind, &json.to_string()) {
+        Ok(object) => Some(canonical(object)),
+        Err(error) => {
+            let cause = std::error::Error::source(&error)
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            findings.error(node.position, "", format!("invalid {kind}: {cause}"));
+            None
+        }
+    }
+}
+
+/// One meaning, one text: the long name of the core group is its short one.
+fn canonical(mut object: AnyObject) -> AnyObject {
+    let Some(route) = object.route_mut() else {
+        return object;
+    };
+    let (parents, rules) = route.parts_mut();
+    let parents = parents.iter_mut().map(|parent| &mut parent.group);
+    let backends = rules
+        .into_iter()
+        .flat_map(|rule| placed_mut(rule.backend_refs, rule.filters));
+    let groups = parents.chain(backends.map(|(_, backend)| &mut backend.group));
+    for group in groups.filter(|group| *group == "core") {
+        group.clear();
+    }
+    object
+}
+
+#[cfg(test)]
+mod tests;

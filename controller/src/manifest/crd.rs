@@ -1,0 +1,264 @@
+//! How Kubernetes is told of our own kinds: `CustomResourceDefinition`s, made from the tables that check documents.
+
+use serde_json::{Map, Value, json};
+
+use super::format::Format;
+use super::schema::{Absent, Field, Shape};
+use super::schemas;
+use crate::model::Kind;
+use crate::model::kinds::mesh_settings::SETTINGS_NAME;
+
+/// The kinds that are ours, and not Kubernetes' or Gateway API's.
+pub const OWN: [Kind; 4] = [
+    Kind::Workload,
+    Kind::AuthorizationPolicy,
+    Kind::TrafficPolicy,
+    Kind::MeshSettings,
+];
+
+/// A column of `kubectl get`: name, type, path.
+type Column = (&'static str, &'static str, &'static str);
+/// A rule in CEL and what is said where it does not hold.
+type Rule = (String, String);
+
+const HEAD: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
+
+/// The file `charts/maille-crds/templates/<plural>.yaml`.
+///
+/// # Errors
+/// Never: a definition has no value that YAML cannot say.
+pub fn yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
+    Ok(format!(
+        "{HEAD}{}",
+        serde_saphyr::to_string(&definition(kind))?
+    ))
+}
+
+/// The definition of one kind.
+pub fn definition(kind: Kind) -> Value {
+    let (group, version) = kind.api_version().split_once('/').unwrap_or_default();
+    let (name, plural) = (kind.name(), kind.plural());
+    let scope = match kind {
+        Kind::MeshSettings => "Cluster",
+        _ => "Namespaced",
+    };
+    let columns = columns(kind).iter().chain(&CONDITIONS);
+    let columns =
+        columns.map(|(name, kind, path)| json!({"name": name, "type": kind, "jsonPath": path}));
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {
+            "name": format!("{plural}.{group}"),
+            // With the definition all of its objects would go.
+            "annotations": {"helm.sh/resource-policy": "keep"},
+            "labels": {"app.kubernetes.io/name": "maille-crds", "app.kubernetes.io/part-of": "maille"},
+        },
+        "spec": {
+            "group": group,
+            "scope": scope,
+            "names": {
+                "kind": name,
+                "listKind": format!("{name}List"),
+                "plural": plural,
+                "singular": name.to_lowercase(),
+                "categories": ["maille"],
+            },
+            "versions": [{
+                "name": version,
+                "served": true,
+                "storage": true,
+                "subresources": {"status": {}},
+                "additionalPrinterColumns": columns.collect::<Vec<_>>(),
+                "schema": {"openAPIV3Schema": whole(kind)},
+            }],
+        },
+    })
+}
+
+const CONDITIONS: [Column; 3] = [
+    (
+        "Accepted",
+        "string",
+        ".status.conditions[?(@.type==\"Accepted\")].status",
+    ),
+    (
+        "Live",
+        "string",
+        ".status.conditions[?(@.type==\"Live\")].status",
+    ),
+    ("Age", "date", ".metadata.creationTimestamp"),
+];
+
+fn columns(kind: Kind) -> &'static [Column] {
+    match kind {
+        Kind::AuthorizationPolicy => &[
+            ("Action", "string", ".spec.action"),
+            ("Audit", "boolean", ".spec.audit"),
+            ("Service", "string", ".spec.targetRef.name"),
+        ],
+        Kind::TrafficPolicy => &[("Service", "string", ".spec.targetRef.name")],
+        Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
+        Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
+        _ => &[],
+    }
+}
+
+/// What may be checked before anything of the mesh is asked.
+fn rules(kind: Kind) -> Vec<Rule> {
+    let (rule, message) = match kind {
+        Kind::AuthorizationPolicy => (
+            "!(has(self.spec.selector) && has(self.spec.targetRef))",
+            "selector and targetRef are mutually exclusive; remove one".to_owned(),
+        ),
+        Kind::MeshSettings => {
+            let rule = format!("self.metadata.name == '{SETTINGS_NAME}'");
+            let message = format!("the MeshSettings resource must be named {SETTINGS_NAME}");
+            return vec![(rule, message)];
+        }
+        _ => return Vec::new(),
+    };
+    vec![(rule.to_owned(), message)]
+}
+
+fn whole(kind: Kind) -> Value {
+    let mut schema = json!({
+        "type": "object",
+        "description": schemas::about(kind),
+        "required": ["spec"],
+        "properties": {
+            "apiVersion": {"type": "string"},
+            "kind": {"type": "string"},
+            "metadata": {"type": "object"},
+            "spec": object(schemas::spec(kind)),
+            "status": status(),
+        },
+    });
+    validate(&mut schema, rules(kind));
+    schema
+}
+
+fn validate(schema: &mut Value, rules: Vec<Rule>) {
+    let rules = rules.into_iter();
+    let rules: Vec<Value> = rules
+        .map(|(rule, message)| json!({"rule": rule, "message": message}))
+        .collect();
+    if !rules.is_empty() {
+        schema["x-kubernetes-validations"] = rules.into();
+    }
+}
+
+fn object(fields: &[Field]) -> Value {
+    let properties = fields.iter().flat_map(|field| {
+        let mut schema = shape(&field.shape);
+        // What no definition knows is dropped without a word.
+        let misread = field.misread().map(|name| {
+            let mut schema = schema.clone();
+            schema["description"] = format!(
+                "Alias of `{}`, which YAML 1.1 parsers read as `{name}` when it is not quoted.",
+                field.name
+            )
+            .into();
+            (name.to_owned(), schema)
+        });
+        schema["description"] = described(field).into();
+        [(field.name.to_owned(), schema)].into_iter().chain(misread)
+    });
+    let required = fields
+        .iter()
+        .filter(|field| field.absent == Absent::Refused);
+    let required: Vec<&str> = required.map(|field| field.name).collect();
+    let mut schema = json!({"type": "object", "properties": properties.collect::<Map<_, _>>()});
+    if !required.is_empty() {
+        schema["required"] = required.into();
+    }
+    schema
+}
+
+fn described(field: &Field) -> String {
+    match field.absent {
+        Absent::Refused => field.doc.to_owned(),
+        Absent::Means(meaning) => format!("{} Default: {meaning}.", field.doc),
+    }
+}
+
+fn shape(shape: &Shape) -> Value {
+    match shape {
+        Shape::Object(fields) => object(fields),
+        Shape::Tagged(fields, variants) => {
+            let mut schema = object(fields);
+            let rule = |(tag, field): &(&str, &str)| {
+                let rule = format!("(self.type == '{tag}') == has(self.{field})");
+                (
+                    rule,
+                    format!("{field} must be set if and only if type is {tag}"),
+                )
+            };
+            validate(&mut schema, variants.iter().map(rule).collect());
+            schema
+        }
+        Shape::List(item, least) => {
+            let mut schema = json!({"type": "array", "items": self::shape(item)});
+            if *least > 0 {
+                schema["minItems"] = (*least).into();
+            }
+            schema
+        }
+        Shape::Map(_, values) => {
+            json!({"type": "object", "additionalProperties": text(*values)})
+        }
+        Shape::Text(format) => text(*format),
+        Shape::Flag => json!({"type": "boolean"}),
+        Shape::Integer(least, most) => {
+            let bound = |number: &i128| i64::try_from(*number).unwrap_or(i64::MAX);
+            json!({"type": "integer", "minimum": bound(least), "maximum": bound(most)})
+        }
+        Shape::Choice(words) => json!({"type": "string", "enum": words}),
+        Shape::Duration => {
+            json!({"type": "string", "pattern": super::duration::PATTERN})
+        }
+        Shape::PortRef | Shape::RetryOn(_) => json!({"x-kubernetes-int-or-string": true}),
+    }
+}
+
+/// What a pattern can say of a text; the rest is for the mesh itself.
+fn text(format: Format) -> Value {
+    let (pattern, most) = match format {
+        Format::Label => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 63),
+        Format::PortName => ("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$", 15),
+        Format::Subdomain | Format::Hostname => ("^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$", 253),
+        Format::Path | Format::PathPattern => ("^(/.*|\\*)$", 4096),
+        Format::Method => ("^[-!#$%&'*+.^_`|~0-9A-Z]+$", 64),
+        Format::HeaderName => ("^[-!#$%&'*+.^_`|~0-9A-Za-z]+$", 256),
+        _ => return json!({"type": "string"}),
+    };
+    json!({"type": "string", "pattern": pattern, "maxLength": most})
+}
+
+fn status() -> Value {
+    let text = |doc: &str| json!({"type": "string", "description": doc});
+    let condition = json!({
+        "type": "object",
+        "required": ["type", "status", "reason", "message", "lastTransitionTime"],
+        "properties": {
+            "type": text("The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."),
+            "status": {"type": "string", "enum": ["True", "False", "Unknown"]},
+            "reason": text("A machine-readable reason for the status."),
+            "message": text("A description of the problem and how to fix it."),
+            "observedGeneration": {"type": "integer", "format": "int64", "description": "The generation of the resource that this condition describes."},
+            "lastTransitionTime": {"type": "string", "format": "date-time"},
+        },
+    });
+    json!({
+        "type": "object",
+        "description": "The observed state of the resource, written by the controller.",
+        "properties": {
+            "conditions": {
+                "type": "array",
+                "items": condition,
+                "x-kubernetes-list-type": "map",
+                "x-kubernetes-list-map-keys": ["type"],
+            },
+        },
+    })
+}

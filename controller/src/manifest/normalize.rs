@@ -1,0 +1,64 @@
+//! Rewrites a manifest that `kubectl` accepts into the form that the tables describe.
+//!
+//! The result is the object that the mesh would observe if Kubernetes had stored the manifest.
+//! Unknown fields are left in place, so that validation reports them.
+
+mod metadata;
+mod route;
+mod service;
+mod values;
+
+pub(super) use values::scalars;
+
+use super::{
+    node::{Node, NodeExt},
+    problem::Findings,
+    schema::{Shape, join},
+    schemas,
+};
+use crate::model::Kind;
+
+/// The reason why a valid object does not concern the mesh.
+pub(super) struct Skip(pub(super) &'static str);
+
+/// Normalizes an object in place, with a warning for each field that has no effect.
+pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Result<(), Skip> {
+    node.remove("status");
+    if let Some(metadata) = node.get_mut("metadata") {
+        metadata::normalize(metadata, kind, findings);
+    }
+    let Some(spec) = node.get_mut("spec") else {
+        return Ok(());
+    };
+    let shape = Shape::Object(schemas::spec(kind));
+    scalars(spec, &shape);
+    values::drop_nulls(spec, &shape, "spec", &mut |position, path| {
+        // An absent `selector`, `from` or `to` matches everything.
+        if kind == Kind::AuthorizationPolicy {
+            let message = "the value is empty, so it counts as unset; set it, or remove the field";
+            findings.warning(position, path, message);
+        }
+    });
+    let outcome = match kind {
+        Kind::Service => service::normalize(spec, findings),
+        kind if kind.is_route() => route::normalize(spec, kind, findings),
+        _ => Ok(()),
+    };
+    // A misspelled `ports` or `parentRefs` must be reported, not skipped.
+    let is_known = |name: &str| schemas::spec(kind).iter().any(|field| field.name == name);
+    let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
+    if names.all(is_known) { outcome } else { Ok(()) }
+}
+
+/// Removes a field, with a warning if it has a value.
+fn ignore(node: &mut Node, path: &str, name: &str, reason: &str, findings: &mut Findings) {
+    if let Some((key, value)) = node.remove(name)
+        && !values::is_empty(&value)
+    {
+        findings.warning(
+            key.position,
+            join(path, name),
+            format!("has no effect: {reason}"),
+        );
+    }
+}

@@ -1,0 +1,85 @@
+//! The parts of a Gateway API route that the mesh does not use.
+
+use serde_json::json;
+
+use super::{Skip, ignore, values};
+use crate::{
+    manifest::{
+        foreign,
+        node::{self, Node, NodeExt, Value},
+        problem::Findings,
+        schema::{join, nearest},
+    },
+    model::Kind,
+};
+
+pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) -> Result<(), Skip> {
+    if kind != Kind::TlsRoute {
+        // GEP-1294.
+        let reason = "a route of a Service matches requests to any host name";
+        ignore(spec, "spec", "hostnames", reason, findings);
+    }
+    ignore(
+        spec,
+        "spec",
+        "useDefaultGateways",
+        "it concerns Gateways",
+        findings,
+    );
+    if let Some(rules) = spec.get_mut("rules") {
+        drop_refusals(rules, "spec.rules", findings);
+    } else if let (Kind::HttpRoute, Value::Map(entries)) = (kind, &mut spec.value) {
+        // The default of the CRD: one rule that matches every request and has no backend.
+        entries.push(node::entry("rules", &json!([{}])));
+    }
+    if let Some(parents) = values::items(spec, "parentRefs") {
+        let mut index = 0;
+        parents.retain_mut(|parent| {
+            index += 1;
+            normalize_parent(
+                parent,
+                kind,
+                &format!("spec.parentRefs[{}]", index - 1),
+                findings,
+            )
+        });
+    }
+    let is_map = matches!(spec.value, Value::Map(_));
+    if is_map && spec.get("parentRefs").is_none_or(values::is_empty) {
+        return Err(Skip("none of its parentRefs has `kind: Service`"));
+    }
+    Ok(())
+}
+
+/// Returns whether the parent stays: a Service, or something that validation will reject.
+fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Findings) -> bool {
+    // The API server fills in Gateway API's group, which has no Service: the core group is meant.
+    let default_group = foreign::group(kind.api_version());
+    parent.retain(|key, value| key.name != "group" || value.text() != Some(default_group));
+    let parent_kind = parent.get("kind").map_or(Some("Gateway"), Node::text);
+    let is_other = parent_kind.is_some_and(|name| nearest(name, &["Service"]).is_none());
+    let known = ["group", "kind", "name", "namespace", "port", "sectionName"];
+    let mut names = parent.entries().iter().map(|(key, _)| key.name.as_str());
+    if is_other && parent.get("name").is_some() && names.all(|name| known.contains(&name)) {
+        let message = "has no effect: the mesh uses only parents with `kind: Service`";
+        findings.warning(parent.position, path, message);
+        return false;
+    }
+    true
+}
+
+/// Removes the `refused` fields that `maille get` shows in routes from Kubernetes.
+fn drop_refusals(node: &mut Node, path: &str, findings: &mut Findings) {
+    if let Value::List(items) = &mut node.value {
+        for (index, item) in items.iter_mut().enumerate() {
+            drop_refusals(item, &format!("{path}[{index}]"), findings);
+        }
+        return;
+    }
+    ignore(node, path, "refused", "the controller writes it", findings);
+    for name in ["backendRefs", "filters", "requestMirror", "backendRef"] {
+        if let Some(child) = node.get_mut(name) {
+            drop_refusals(child, &join(path, name), findings);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Rewrites that follow from the type of a field alone.
+
+use crate::manifest::{
+    duration,
+    node::{Node, NodeExt, Position, Value},
+    schema::{Field, Shape, join},
+};
+
+/// Gives keys and scalars their canonical form. `kubectl` and Helm read YAML 1.1, so they turn the
+/// key `on` into `true`, and accept `yes` as a boolean and `80.0` as an integer.
+pub(in crate::manifest) fn scalars(node: &mut Node, shape: &Shape) {
+    if let (Shape::Flag, Some(flag)) = (shape, node.boolean()) {
+        node.value = Value::Bool(flag);
+    }
+    match (&mut node.value, shape) {
+        (Value::Map(entries), Shape::Object(fields) | Shape::Tagged(fields, _)) => {
+            for (key, value) in entries {
+                let is_meant = |field: &&Field| {
+                    field.name == key.name || field.misread() == Some(key.name.as_str())
+                };
+                if let Some(field) = fields.iter().find(is_meant) {
+                    field.name.clone_into(&mut key.name);
+                    scalars(value, &field.shape);
+                }
+            }
+        }
+        (Value::List(items), Shape::List(item, _)) => {
+            items.iter_mut().for_each(|one| scalars(one, item));
+        }
+        (Value::Text(text), Shape::Duration) => {
+            if let Ok(duration) = duration::of_resource(text) {
+                *text = duration.to_string();
+            }
+        }
+        (Value::Float(number), Shape::Integer(..) | Shape::PortRef) if number.fract() == 0.0 => {
+            node.value = Value::Integer(*number as i64);
+        }
+        _ => {}
+    }
+}
+
+/// Removes known fields that are null, as the API server does, and reports each one to `dropped`.
+/// A null label becomes an empty one.
+pub(super) fn drop_nulls(
+    node: &mut Node,
+    shape: &Shape,
+    path: &str,
+    dropped: &mut dyn FnMut(Position, &str),
+) {
+    match (&mut node.value, shape) {
+        (Value::Map(_), Shape::Object(fields) | Shape::Tagged(fields, _)) => {
+            node.retain(|key, value| {
+                let Some(field) = fields.iter().find(|field| field.name == key.name) else {
+                    return true;
+                };
+                let path = join(path, field.name);
+                if value.is_null() {
+                    dropped(key.position, &path);
+                }
+                drop_nulls(value, &field.shape, &path, dropped);
+                !value.is_null()
+            });
+        }
+        (Value::Map(entries), Shape::Map(..)) => {
+            for (key, value) in entries.iter_mut().filter(|(_, value)| value.is_null()) {
+                dropped(key.position, &join(path, &key.name));
+                value.value = Value::Text(String::new());
+            }
+        }
+        (Value::List(items), Shape::List(item, _)) => {
+            for (index, one) in items.iter_mut().enumerate() {
+                drop_nulls(one, item, &format!("{path}[{index}]"), dropped);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Removes known fields whose value is `""`, which Kubernetes' built-in types treat as unset.
+pub(super) fn drop_empty_strings(node: &mut Node, fields: &[Field]) {
+    node.retain(|key, value| {
+        value.text() != Some("") || fields.iter().all(|field| field.name != key.name)
+    });
+}
+
+/// Returns whether a value is the zero value of its type.
+pub(super) fn is_empty(node: &Node) -> bool {
+    match &node.value {
+        Value::Null | Value::Bool(false) | Value::Integer(0) => true,
+        Value::Text(text) => text.is_empty(),
+        Value::List(items) => items.is_empty(),
+        Value::Map(entries) => entries.is_empty(),
+        _ => false,
+    }
+}
+
+/// Returns the items of a field that holds a list.
+pub(super) fn items<'a>(node: &'a mut Node, name: &str) -> Option<&'a mut Vec<Node>> {
+    match &mut node.get_mut(name)?.value {
+        Value::List(items) => Some(items),
+        _ => None,
+    }
+}

@@ -1,0 +1,180 @@
+//! The resource reference, generated from the tables that validate documents.
+
+use std::fmt::Write;
+
+use super::{
+    schema::{Absent, Field, Shape},
+    schemas::{self, SHARED},
+};
+use crate::model::Kind;
+
+/// Generates `docs/reference/resources.md`.
+pub fn markdown() -> String {
+    let mut text = String::from(HEAD);
+    for kind in Kind::ALL {
+        put(&mut text, format_args!("- {}\n", link(kind.name())));
+    }
+    text.push_str(METADATA);
+    table(&mut text, "metadata.", schemas::METADATA);
+    for kind in Kind::ALL {
+        let (name, version) = (kind.name(), kind.api_version());
+        let about = wrap(schemas::about(kind));
+        put(
+            &mut text,
+            format_args!("\n## {name}\n\n`apiVersion: {version}`, `kind: {name}`\n\n{about}\n"),
+        );
+        table(&mut text, "spec.", schemas::spec(kind));
+    }
+    text.push_str(SHARED_TYPES);
+    for (name, shape) in SHARED {
+        put(&mut text, format_args!("\n### {name}\n"));
+        table(&mut text, "", fields_of(shape));
+    }
+    text
+}
+
+const HEAD: &str = "\
+<!-- Generated from controller/src/language/tables. Do not edit; run the tests with UPDATE_DOCS=1. -->
+
+# Resource reference
+
+This page lists every kind of resource that `maille apply -f` accepts, with all of its fields. See
+[Routing](routing.md) for how routes attach, match and merge, and
+[Client support](client-support.md) for the differences in Envoy and proxyless gRPC.
+
+[Input files](input-files.md) describes the accepted formats, the syntax of durations, and how
+manifests written for Kubernetes are read.
+
+";
+
+const METADATA: &str = "
+## Metadata
+
+Every resource has these fields.
+";
+
+const SHARED_TYPES: &str = "
+## Shared types
+
+The resources above refer to these types. Field names are relative to the field that has the type.
+";
+
+/// The width of prose in the docs.
+const COLUMNS: usize = 100;
+
+fn table(text: &mut String, prefix: &str, fields: &[Field]) {
+    text.push_str("\n| Field | Type | Default | Description |\n|---|---|---|---|\n");
+    rows(text, prefix, fields);
+}
+
+fn rows(text: &mut String, prefix: &str, mut fields: &[Field]) {
+    if let Some((name, count)) = extended_type(fields) {
+        let base = link(name);
+        put(
+            text,
+            format_args!("| `{prefix}*` | | | All fields of {base}. |\n"),
+        );
+        fields = &fields[count..];
+    }
+    for field in fields {
+        let path = format!("{prefix}{}", field.name);
+        let default = match field.absent {
+            Absent::Refused => "**required**",
+            Absent::Means(meaning) => meaning,
+        };
+        put(
+            text,
+            format_args!(
+                "| `{path}` | {} | {default} | {} |\n",
+                describe(&field.shape),
+                field.doc
+            ),
+        );
+        children(text, &path, &field.shape);
+    }
+}
+
+fn children(text: &mut String, path: &str, shape: &Shape) {
+    if let Shape::List(item, _) = shape {
+        children(text, &format!("{path}[]"), item);
+    } else if shared_name(shape).is_none() {
+        rows(text, &format!("{path}."), fields_of(shape));
+    }
+}
+
+fn fields_of(shape: &Shape) -> &'static [Field] {
+    match *shape {
+        Shape::Object(fields) | Shape::Tagged(fields, _) => fields,
+        _ => &[],
+    }
+}
+
+/// Returns the name of a shape that has a section of its own.
+fn shared_name(shape: &Shape) -> Option<&'static str> {
+    let found = SHARED.iter().find(|(_, shared)| shared == shape);
+    found.map(|(name, _)| *name)
+}
+
+/// Returns the name and field count of the largest shared type to which `fields` only adds.
+fn extended_type(fields: &[Field]) -> Option<(&'static str, usize)> {
+    SHARED
+        .iter()
+        .map(|(name, shape)| (*name, fields_of(shape)))
+        .filter(|(_, base)| base.len() < fields.len() && fields.starts_with(base))
+        .map(|(name, base)| (name, base.len()))
+        .max_by_key(|(_, count)| *count)
+}
+
+/// Describes a type in Markdown.
+pub(crate) fn describe(shape: &Shape) -> String {
+    match shape {
+        Shape::Object(_) | Shape::Tagged(..) => {
+            shared_name(shape).map_or_else(|| "object".to_owned(), link)
+        }
+        Shape::List(item, _) => format!("list of {}", describe(item)),
+        Shape::Map(keys, values) => format!("map of {} to {}", keys.describe(), values.describe()),
+        Shape::Text(format) => format.describe().to_owned(),
+        Shape::Flag => "boolean".to_owned(),
+        Shape::Integer(1, 65_535) => "port".to_owned(),
+        Shape::Integer(least, most) => format!("integer, {least} to {most}"),
+        Shape::Choice(words) => quoted(words),
+        Shape::Duration => "duration".to_owned(),
+        Shape::PortRef => "port or port name".to_owned(),
+        Shape::RetryOn(words) => format!("{}, or a status code (400 to 599)", quoted(words)),
+    }
+}
+
+fn link(heading: &str) -> String {
+    format!("[{heading}](#{})", heading.to_lowercase())
+}
+
+fn quoted(words: &[&str]) -> String {
+    let words = words.iter().map(|word| {
+        if word.is_empty() {
+            "`\"\"`".to_owned()
+        } else {
+            format!("`{word}`")
+        }
+    });
+    words.collect::<Vec<_>>().join(", ")
+}
+
+/// Breaks a paragraph into lines of at most `COLUMNS` bytes.
+fn wrap(paragraph: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in paragraph.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < COLUMNS => {
+                line.push(' ');
+                line.push_str(word);
+            }
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
+}
+
+fn put(text: &mut String, arguments: std::fmt::Arguments<'_>) {
+    text.write_fmt(arguments)
+        .expect("writing to a String cannot fail, it only grows");
+}

@@ -1,0 +1,341 @@
+//! What fields there are and what may stand in them: one table checks documents and makes the reference.
+//!
+//! A walk over a document reports everything that is wrong with it. What passes always reads as its kind.
+
+use std::collections::BTreeSet;
+
+use super::{
+    duration,
+    format::Format,
+    node::{Node, NodeExt, Value},
+    problem::Findings,
+};
+use crate::model::references::edit_distance;
+
+/// What may stand in a place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// Named fields.
+    Object(&'static [Field]),
+    /// Named fields, of which `type` names the one that must be there beside it.
+    Tagged(&'static [Field], &'static [(&'static str, &'static str)]),
+    /// A list of at least so many.
+    List(&'static Shape, usize),
+    /// Free keys of one format with values of another.
+    Map(Format, Format),
+    /// Text of a format.
+    Text(Format),
+    /// `true` or `false`.
+    Flag,
+    /// A whole number within bounds.
+    Integer(i128, i128),
+    /// One of these words.
+    Choice(&'static [&'static str]),
+    /// `10s`, `1h30m`, `250ms`.
+    Duration,
+    /// A port's number or name.
+    PortRef,
+    /// A condition for a retry: one of these words, or a status code.
+    RetryOn(&'static [&'static str]),
+}
+
+/// A field of an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Field {
+    /// As documents write it.
+    pub name: &'static str,
+    /// What may stand in it.
+    pub shape: Shape,
+    /// What holds where it is absent.
+    pub absent: Absent,
+    /// One sentence for the reference.
+    pub doc: &'static str,
+}
+
+impl Field {
+    /// What its name is where it had no quotes and was read as YAML 1.1: `on` is a truth value there.
+    pub(super) fn misread(&self) -> Option<&'static str> {
+        (self.name == "on").then_some("true")
+    }
+}
+
+/// What an absent field means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absent {
+    /// It must be there.
+    Refused,
+    /// This holds.
+    Means(&'static str),
+}
+
+/// What is longer is no misspelt name of ours. Each letter is compared with each of theirs.
+pub(super) const LONGEST_WORD: usize = 64;
+
+/// A port's number.
+pub const PORT: Shape = Shape::Integer(1, 65_535);
+
+/// Reports everything in `node` that is not of this shape.
+pub(super) fn walk(node: &Node, shape: &Shape, path: &str, findings: &mut Findings) {
+    if matches!(node.value, Value::Null) {
+        findings.error(
+            node.position,
+            path,
+            "missing value; set one, or remove the field",
+        );
+        return;
+    }
+    match shape {
+        Shape::Object(fields) => walk_object(node, fields, path, findings),
+        Shape::Tagged(fields, variants) => {
+            walk_object(node, fields, path, findings);
+            walk_tag(node, variants, path, findings);
+        }
+        Shape::List(item, least) => walk_list(node, item, *least, path, findings),
+        Shape::Map(keys, values) => walk_map(node, *keys, *values, path, findings),
+        Shape::Text(format) => walk_text(node, *format, path, findings),
+        Shape::Flag if matches!(node.value, Value::Bool(_)) => {}
+        Shape::Flag => {
+            let message = format!("expected `true` or `false`, found {}", node.describe());
+            findings.error(node.position, path, message);
+        }
+        Shape::Integer(least, most) => walk_integer(node, *least, *most, path, findings),
+        Shape::Choice(words) => walk_choice(node, words, path, findings),
+        Shape::Duration => walk_duration(node, path, findings),
+        Shape::PortRef if node.text().is_some_and(|text| text.parse::<u64>().is_err()) => {
+            walk_text(node, Format::Label, path, findings)
+        }
+        Shape::PortRef => walk_integer(node, 1, 65_535, path, findings),
+        Shape::RetryOn(words) if node.text().is_some() => walk_choice(node, words, path, findings),
+        Shape::RetryOn(_) => walk_integer(node, 400, 599, path, findings),
+    }
+}
+
+fn walk_object(node: &Node, fields: &[Field], path: &str, findings: &mut Findings) {
+    let Value::Map(entries) = &node.value else {
+        let names: Vec<&str> = fields.iter().map(|field| field.name).collect();
+        let message = format!(
+            "expected an object with {}, found {}",
+            names.join(", "),
+            node.describe()
+        );
+        findings.error(node.position, path, message);
+        return;
+    };
+    let mut seen = BTreeSet::new();
+    for (key, value) in entries {
+        let here = join(path, &key.name);
+        if !seen.insert(&key.name) {
+            findings.error(
+                key.position,
+                here,
+                format!("duplicate key `{}`; remove one", key.name),
+            );
+            continue;
+        }
+        match fields.iter().find(|field| field.name == key.name) {
+            Some(field) => walk(value, &field.shape, &here, findings),
+            None => findings.error(key.position, here, unknown_field(&key.name, fields)),
+        }
+    }
+    for field in fields
+        .iter()
+        .filter(|field| field.absent == Absent::Refused)
+    {
+        if node.get(field.name).is_none() {
+            let message = format!("`{}` is missing: {}", field.name, field.doc);
+            findings.error(node.position, join(path, field.name), message);
+        }
+    }
+}
+
+fn unknown_field(name: &str, fields: &[Field]) -> String {
+    let known: Vec<&str> = fields.iter().map(|field| field.name).collect();
+    match nearest(name, &known) {
+        Some(near) => format!(
+            "unknown field `{name}`; did you mean `{near}`? Valid fields: {}",
+            known.join(", ")
+        ),
+        None => format!("unknown field `{name}`; valid fields: {}", known.join(", ")),
+    }
+}
+
+fn walk_tag(node: &Node, variants: &[(&str, &str)], path: &str, findings: &mut Findings) {
+    let Some(tag) = node.get("type").and_then(Node::text) else {
+        return;
+    };
+    let Some((_, wanted)) = variants.iter().find(|(name, _)| *name == tag) else {
+        return;
+    };
+    if node.get(wanted).is_none() {
+        let message = format!("type {tag} requires the field `{wanted}`");
+        findings.error(node.position, join(path, wanted), message);
+    }
+    for (_, other) in variants.iter().filter(|(_, field)| field != wanted) {
+        if let Some(value) = node.get(other) {
+            let message =
+                format!("`{other}` is not allowed with type {tag}; remove it, or change the type");
+            findings.error(value.position, join(path, other), message);
+        }
+    }
+}
+
+fn walk_list(node: &Node, item: &Shape, least: usize, path: &str, findings: &mut Findings) {
+    let Value::List(items) = &node.value else {
+        findings.error(
+            node.position,
+            path,
+            format!("expected a list, found {}", node.describe()),
+        );
+        return;
+    };
+    if items.len() < least {
+        findings.error(
+            node.position,
+            path,
+            "the list is empty; add at least one item",
+        );
+    }
+    for (index, value) in items.iter().enumerate() {
+        walk(value, item, &format!("{path}[{index}]"), findings);
+    }
+}
+
+fn walk_map(node: &Node, keys: Format, values: Format, path: &str, findings: &mut Findings) {
+    let Value::Map(entries) = &node.value else {
+        findings.error(
+            node.position,
+            path,
+            format!("expected a map, found {}", node.describe()),
+        );
+        return;
+    };
+    let mut seen = BTreeSet::new();
+    for (key, value) in entries {
+        let here = join(path, &key.name);
+        if !seen.insert(&key.name) {
+            findings.error(
+                key.position,
+                here.as_str(),
+                format!("duplicate key `{}`; remove one", key.name),
+            );
+        }
+        if let Err(message) = keys.check(&key.name) {
+            findings.error(key.position, here.as_str(), message);
+        }
+        walk_text(value, values, &here, findings);
+    }
+}
+
+fn walk_text(node: &Node, format: Format, path: &str, findings: &mut Findings) {
+    match (&node.value, node.text()) {
+        (_, Some(text)) => {
+            if let Err(message) = format.check(text) {
+                findings.error(node.position, path, message);
+            }
+        }
+        (Value::List(_) | Value::Map(_), None) => {
+            findings.error(
+                node.position,
+                path,
+                format!("expected a string, found {}", node.describe()),
+            );
+        }
+        _ => {
+            let message = format!(
+                "expected a string, found {}; put it in quotes",
+                node.describe()
+            );
+            findings.error(node.position, path, message);
+        }
+    }
+}
+
+fn walk_integer(node: &Node, least: i128, most: i128, path: &str, findings: &mut Findings) {
+    match node.value {
+        Value::Integer(number) if (least..=most).contains(&i128::from(number)) => {}
+        Value::Integer(number) => {
+            findings.error(
+                node.position,
+                path,
+                format!("{number} is out of range; use {least} to {most}"),
+            );
+        }
+        _ => {
+            let message = format!(
+                "expected an integer from {least} to {most}, found {}",
+                node.describe()
+            );
+            findings.error(node.position, path, message);
+        }
+    }
+}
+
+fn walk_choice(node: &Node, words: &[&str], path: &str, findings: &mut Findings) {
+    let Some(text) = node.text() else {
+        let message = format!(
+            "expected one of {}, found {}",
+            words.join(", "),
+            node.describe()
+        );
+        findings.error(node.position, path, message);
+        return;
+    };
+    if words.contains(&text) {
+        return;
+    }
+    let known = words
+        .iter()
+        .map(|word| format!("`{word}`"))
+        .collect::<Vec<_>>()
+        .join(", ");
+    let message = match (words, nearest(text, words)) {
+        ([only], _) => format!("unsupported value `{text}`; use `{only}`"),
+        (_, Some(near)) => {
+            format!("unsupported value `{text}`; did you mean `{near}`? Valid values: {known}")
+        }
+        (_, None) => format!("unsupported value `{text}`; use one of {known}"),
+    };
+    findings.error(node.position, path, message);
+}
+
+fn walk_duration(node: &Node, path: &str, findings: &mut Findings) {
+    match (&node.value, node.text()) {
+        (_, Some(text)) => {
+            if let Err(error) = duration::of_resource(text) {
+                findings.error(node.position, path, error);
+            }
+        }
+        (Value::Integer(number), None) => {
+            let message = format!("{number} has no unit; use `{number}s` or `{number}ms`");
+            findings.error(node.position, path, message);
+        }
+        _ => {
+            let message = format!(
+                "expected a duration such as `10s`, found {}",
+                node.describe()
+            );
+            findings.error(node.position, path, message);
+        }
+    }
+}
+
+/// The known word that is nearest, where one is near enough to be meant.
+pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    if word.len() > LONGEST_WORD {
+        return None;
+    }
+    let lower = word.to_lowercase();
+    let near = known
+        .iter()
+        .map(|known| (edit_distance(&lower, &known.to_lowercase()), *known));
+    let (distance, near) = near.min_by_key(|(distance, _)| *distance)?;
+    (distance <= 2.min(word.len() / 2).max(1)).then_some(near)
+}
+
+pub(super) fn join(path: &str, name: &str) -> String {
+    if path.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{path}.{name}")
+    }
+}

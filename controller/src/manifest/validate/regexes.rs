@@ -1,0 +1,106 @@
+//! Validation of regular expressions, in RE2 syntax.
+
+use regex::RegexBuilder;
+use xds_api::re2;
+
+use super::Subject;
+use crate::model::AnyObject;
+
+/// Regular expressions in one route: as many as Gateway API allows matches. The leader compiles
+/// them before it handles the next change in Kubernetes.
+const EXPRESSIONS: usize = 128;
+/// Bytes of one expression's text. The parser allocates about a hundred times as much.
+const TEXT_BYTES: usize = 64 << 10;
+/// Bytes of one compiled expression. `[^/]{1,255}` takes about a quarter of this.
+const COMPILED_BYTES: usize = 512 << 10;
+/// Bytes of all compiled expressions in a route. Every client of the Service holds them.
+const ROUTE_BYTES: usize = 8 << 20;
+
+pub(super) fn check(object: &AnyObject, subject: &mut Subject<'_>) {
+    let expressions = object.regular_expressions();
+    let count = expressions.len();
+    if count > EXPRESSIONS {
+        let message = format!(
+            "a route can have at most {EXPRESSIONS} regular expressions, found {count}; split it into several routes"
+        );
+        return subject.error("spec.rules", message);
+    }
+    for (path, text) in expressions {
+        if let Err(message) = compile(text, COMPILED_BYTES.min(ROUTE_BYTES / count)) {
+            subject.error(path, message);
+        } else if ["&&[", "--[", "~~["].iter().any(|one| text.contains(one)) {
+            let message = "RE2 has no operations on character classes, and reads `&&`, `--` and `~~` as literals; list the characters in one class";
+            subject.warning(path, message);
+        }
+    }
+}
+
+fn compile(text: &str, limit: usize) -> Result<(), String> {
+    let too_large = || {
+        "the regular expression is too large; use smaller repetition counts, or split the route"
+            .to_owned()
+    };
+    if text.len() > TEXT_BYTES {
+        return Err(too_large());
+    }
+    match RegexBuilder::new(&re2::translate(text))
+        .size_limit(limit)
+        .build()
+    {
+        Ok(_) => Ok(()),
+        Err(regex::Error::CompiledTooBig(_)) => Err(too_large()),
+        Err(error) => {
+            // The last line of the parser's message has the reason.
+            let error = error.to_string();
+            let reason = error.lines().last().unwrap_or_default();
+            let reason = reason.trim_start_matches("error: ");
+            Err(format!(
+                "`{text}` is not a valid regular expression: {reason}"
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifest::{Reading, read};
+
+    /// Reads a route that has `count` header matches with one expression.
+    fn route(expression: &str, count: usize) -> Reading {
+        let header =
+            |number| format!("{{type: RegularExpression, name: n{number}, value: '{expression}'}}");
+        let headers: Vec<String> = (0..count).map(header).collect();
+        let text = format!(
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: r}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{matches: [{{headers: [{}]}}], backendRefs: [{{name: web, port: 80}}]}}]}}\n",
+            headers.join(", ")
+        );
+        read([("r.yaml", text.as_str())])
+    }
+
+    #[test]
+    fn an_expression_of_megabytes_is_not_parsed() {
+        // The parser would reject it with a message that quotes it.
+        let rejected = compile(&"(".repeat(TEXT_BYTES + 1), COMPILED_BYTES);
+        assert!(rejected.is_err_and(|why| why.len() < 100));
+    }
+
+    #[test]
+    fn more_expressions_than_a_route_may_have_are_not_parsed() {
+        assert_eq!(route("(", EXPRESSIONS).problems.len(), EXPRESSIONS);
+        assert_eq!(route("(", EXPRESSIONS + 1).problems.len(), 1);
+    }
+
+    #[test]
+    fn the_expressions_of_a_route_share_a_size_limit() {
+        let large = "[^/]{1,255}";
+        assert_eq!(route(large, 1).problems.len(), 0);
+        assert_eq!(route(large, EXPRESSIONS).problems.len(), EXPRESSIONS);
+    }
+
+    #[test]
+    fn an_operation_on_classes_gets_a_warning() {
+        assert_eq!(route("[a-z&&[^b]]", 1).warnings.len(), 1);
+        assert_eq!(route("[a-z&]", 1).warnings.len(), 0);
+    }
+}

@@ -1,0 +1,49 @@
+//! An object that comes as a value, not as a text: what Kubernetes has. Its metadata was checked there.
+
+use serde_json::json;
+
+use super::{
+    Reading, Written, key, node, normalize,
+    problem::Findings,
+    schema::{Shape, walk},
+    schemas, typed, validate,
+};
+use crate::model::{Kind, kinds::Metadata};
+
+/// Reads what an object wants, as strictly as a text is read. Problems name fields and no places.
+pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> Reading {
+    let document = json!({
+        "apiVersion": kind.api_version(),
+        "kind": kind.name(),
+        "metadata": metadata,
+        "spec": spec,
+    });
+    let mut node = node::from_json(&document);
+    let mut findings = Findings::default();
+    if let Some(spec) = node.get_mut("spec") {
+        let shape = Shape::Object(schemas::spec(kind));
+        normalize::scalars(spec, &shape);
+        walk(spec, &shape, "spec", &mut findings);
+    }
+    let typed = match findings.errors.is_empty() {
+        true => typed(&node, kind, &mut findings),
+        false => None,
+    };
+    if let Some(object) = &typed {
+        validate::object(object, &node, &mut findings);
+    }
+    let object = typed.filter(|_| findings.errors.is_empty());
+    let written = object.map(|object| Written {
+        key: key(&object),
+        object,
+        file: String::new(),
+        node,
+    });
+    let problem = |found: super::problem::Finding| found.in_file("");
+    Reading {
+        objects: written.into_iter().collect(),
+        problems: findings.errors.into_iter().map(problem).collect(),
+        warnings: findings.warnings.into_iter().map(problem).collect(),
+        ..Reading::default()
+    }
+}

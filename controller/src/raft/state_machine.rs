@@ -1,0 +1,336 @@
+//! The state machine: `model::State`, published after every entry, snapshotted into files.
+
+use std::collections::BTreeSet;
+use std::io::{self, Cursor};
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt};
+use openraft::alias::SnapshotOf;
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use openraft::{OptionalSend, RaftSnapshotBuilder};
+use tokio::sync::watch;
+
+use super::divergence::{Comparison, is_due};
+use super::payload;
+use super::types::{
+    Answers, Entry, LogId, NodeId, Payload, SnapshotMeta, StoredMembership, Types, log_id, position,
+};
+use crate::model::{Applied, IssuanceRecord, State};
+use crate::store::StoreError;
+use crate::store::snapshot::{Header, SnapshotFile, Snapshots, Unpublished};
+use crate::store::table::{Row, Table, Tables};
+use prost::Message;
+
+/// A snapshot on its way through openraft.
+#[derive(Debug)]
+pub(super) enum SnapshotData {
+    /// One of ours, verified.
+    Published(SnapshotFile),
+    /// Received whole, not yet verified.
+    Received(Unpublished),
+    /// None was written: there was no room. openraft, which always wants an answer, goes by its position, and it has none.
+    PutOff,
+}
+
+/// The state and where it stands.
+#[derive(Debug)]
+pub(super) struct Machine {
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    /// Who votes by a change of members that is agreed on as a whole: a new one does not before, and one that leaves still does.
+    voters: watch::Sender<BTreeSet<NodeId>>,
+    state: State,
+    published: watch::Sender<Arc<State>>,
+    snapshots: Snapshots,
+    tables: Arc<Tables>,
+    comparison: Arc<Comparison>,
+    cluster: String,
+}
+
+/// Writes the state of one moment into a file.
+#[derive(Debug)]
+pub(super) struct Builder {
+    applied: Option<LogId>,
+    membership: StoredMembership,
+    state: State,
+    snapshots: Snapshots,
+    cluster: String,
+}
+
+impl Machine {
+    /// An empty state; openraft installs the newest snapshot into it at once.
+    pub(super) fn new(
+        cluster: String,
+        snapshots: Snapshots,
+        tables: Arc<Tables>,
+        published: watch::Sender<Arc<State>>,
+        voters: watch::Sender<BTreeSet<NodeId>>,
+        comparison: Arc<Comparison>,
+    ) -> Self {
+        Self {
+            applied: None,
+            membership: StoredMembership::default(),
+            voters,
+            state: State::default(),
+            published,
+            snapshots,
+            tables,
+            comparison,
+            cluster,
+        }
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<Answers> {
+        let recorded = self.state.issuance().count();
+        let time = self.state.time_millis();
+        let answers = replay(&mut self.state, &entry)?;
+        self.archive(recorded);
+        self.applied = Some(entry.log_id);
+        if let Payload::Membership(membership) = entry.payload {
+            self.agree_on(StoredMembership::new(Some(entry.log_id), membership));
+        }
+        let state = Arc::new(self.state.clone());
+        if is_due(time, state.time_millis()) {
+            self.comparison.put(state.clone());
+        }
+        self.published.send_replace(state);
+        Ok(Answers(answers))
+    }
+
+    fn agree_on(&mut self, membership: StoredMembership) {
+        self.voters.send_replace(voters(&membership));
+        self.membership = membership;
+    }
+
+    /// Copies new issuance records to the table, where they outlive the certificates.
+    fn archive(&self, recorded: u64) {
+        if self.state.issuance().count() == recorded {
+            return;
+        }
+        let new = self.state.issuance().records_from(recorded + 1);
+        let rows: Vec<Row> = new.map(|record| issuance_row(record)).collect();
+        self.tables.note(rows);
+    }
+}
+
+/// Who votes already, or still: while one set of voters replaces another, both have to agree, and the former stands first.
+fn voters(agreed: &StoredMembership) -> BTreeSet<NodeId> {
+    let sets = agreed.membership().get_joint_config();
+    sets.first().cloned().unwrap_or_default()
+}
+
+/// What an entry does to the state; answers its proposals.
+pub(super) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<Applied>> {
+    let index = entry.log_id.index;
+    let Payload::Normal(batch) = &entry.payload else {
+        state.skip(index);
+        return Ok(Vec::new());
+    };
+    let proposals = payload::proposals(batch)?;
+    let answers = proposals.iter().map(|one| state.apply(index, one));
+    Ok(answers.collect())
+}
+
+pub(super) fn issuance_row(record: &IssuanceRecord) -> Row {
+    Row {
+        table: Table::Issuance,
+        key: record.number.to_be_bytes().to_vec().into(),
+        value: Some(record.encode_to_vec().into()),
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Builder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok((self.applied, self.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+    {
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            let answers = self.apply_entry(entry)?;
+            if let Some(responder) = responder {
+                responder.send(answers);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder {
+        Builder {
+            applied: self.applied,
+            membership: self.membership.clone(),
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+            cluster: self.cluster.clone(),
+        }
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
+    ) -> Result<(), io::Error> {
+        let is_from_a_peer = matches!(snapshot, SnapshotData::Received(_));
+        let (snapshots, cluster) = (self.snapshots.clone(), self.cluster.clone());
+        let state = blocking(move || {
+            let file = match snapshot {
+                SnapshotData::Published(file) => snapshots.adopt(file)?,
+                SnapshotData::Received(received) => snapshots.publish(received)?,
+                SnapshotData::PutOff => {
+                    return Err(io::Error::other("there is no snapshot to install"));
+                }
+            };
+            if file.header().cluster != cluster {
+                let text = format!(
+                    "the snapshot {} belongs to cluster {}, but this controller belongs to {cluster}",
+                    file.path().display(),
+                    file.header().cluster
+                );
+                return Err(io::Error::other(text));
+            }
+            let body = file.chunks()?.concat();
+            State::decode(Cursor::new(body)).map_err(io::Error::other)
+        })
+        .await?;
+        self.state = state;
+        self.applied = meta.last_log_id;
+        self.agree_on(meta.last_membership.clone());
+        let rows = self
+            .state
+            .issuance()
+            .records_from(0)
+            .map(|record| issuance_row(record))
+            .collect();
+        self.tables.note(rows);
+        self.published.send_replace(Arc::new(self.state.clone()));
+        if is_from_a_peer {
+            let entry = self.state.log_index();
+            tracing::info!(entry, "installed a snapshot from a peer");
+        }
+        Ok(())
+    }
+
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<SnapshotOf<Types, SnapshotData>>, io::Error> {
+        let Some(file) = self.snapshots.current() else {
+            return Ok(None);
+        };
+        Ok(Some(Snapshot {
+            meta: meta_of(file.header())?,
+            snapshot: SnapshotData::Published(file),
+        }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Builder {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, SnapshotData>, io::Error> {
+        let header = header_of(&self.cluster, &self.state, self.applied, &self.membership);
+        let (state, snapshots) = (self.state.clone(), self.snapshots.clone());
+        let written = blocking(move || Ok(write_if_it_fits(&snapshots, &header, &state)?)).await?;
+        Ok(match written {
+            Some(file) => Snapshot {
+                meta: meta_of(file.header())?,
+                snapshot: SnapshotData::Published(file),
+            },
+            None => Snapshot {
+                meta: SnapshotMeta::default(),
+                snapshot: SnapshotData::PutOff,
+            },
+        })
+    }
+}
+
+/// What a snapshot of this state takes, in bytes.
+pub(super) fn size(state: &State) -> u64 {
+    state.encode().map(|chunk| chunk.len() as u64).sum()
+}
+
+/// Writes a snapshot, or puts it off where the disk has no room for it.
+fn write_if_it_fits(
+    snapshots: &Snapshots,
+    header: &Header,
+    state: &State,
+) -> Result<Option<SnapshotFile>, StoreError> {
+    let bytes = size(state);
+    let admitted = snapshots.admit(bytes);
+    match admitted.and_then(|()| write(snapshots, header, state)) {
+        Err(full) if full.is_full() => {
+            snapshots.put_off(bytes, &full);
+            Ok(None)
+        }
+        written => written.map(Some),
+    }
+}
+
+/// Writes a state into a snapshot file and publishes it. Where a peer's newer snapshot was installed meanwhile, that one is answered.
+pub(super) fn write(
+    snapshots: &Snapshots,
+    header: &Header,
+    state: &State,
+) -> Result<SnapshotFile, StoreError> {
+    let mut writer = snapshots.create(header)?;
+    for chunk in state.encode() {
+        writer.write(&chunk)?;
+    }
+    snapshots.publish_unless_newer(writer.finish()?)
+}
+
+pub(super) fn header_of(
+    cluster: &str,
+    state: &State,
+    applied: Option<LogId>,
+    membership: &StoredMembership,
+) -> Header {
+    Header {
+        cluster: cluster.to_owned(),
+        level: state.mesh().level(),
+        position: applied.as_ref().map(position),
+        membership: super::wire::encode_stored_membership(membership),
+    }
+}
+
+pub(super) fn meta_of(header: &Header) -> io::Result<SnapshotMeta> {
+    Ok(SnapshotMeta {
+        last_log_id: header.position.map(log_id),
+        last_membership: super::wire::decode_stored_membership(header.membership.clone())?,
+    })
+}
+
+/// Runs what reads or writes files where it holds nothing up.
+pub(super) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::super::types::{Membership, Peer};
+    use super::*;
+
+    #[test]
+    fn a_new_voter_counts_once_the_whole_change_is_agreed_on() {
+        let (old, new) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 3]));
+        let agreed = |sets: Vec<BTreeSet<NodeId>>| {
+            let nodes = [1, 2, 3].map(|id| (id, Peer::default()));
+            let membership = Membership::new(sets, BTreeMap::from(nodes)).unwrap();
+            voters(&StoredMembership::new(None, membership))
+        };
+        assert_eq!(agreed(vec![old.clone(), new.clone()]), old);
+        assert_eq!(agreed(vec![new.clone()]), new);
+    }
+}
