@@ -7,7 +7,7 @@ mod dump;
 mod envoy;
 mod http;
 mod pages;
-mod standing;
+mod status_metrics;
 #[cfg(test)]
 mod tests;
 

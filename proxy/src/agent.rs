@@ -8,17 +8,17 @@ mod certificate;
 mod executor;
 mod files;
 mod loopback;
-mod question;
+mod failover;
 mod relay;
-mod relayed;
-mod said;
+mod response;
+mod replay;
 mod secrets;
 mod serve;
 mod socket;
 #[cfg(test)]
 mod tests;
 mod upstream;
-mod whole;
+mod sotw;
 
 pub use files::{Files, FilesError};
 pub use loopback::{Loopback, LoopbackError};

@@ -4,7 +4,7 @@ mod agent;
 mod common;
 mod data_path;
 mod join;
-mod member;
+mod workload;
 mod ready;
 mod shutdown;
 mod sidecar;

@@ -4,19 +4,19 @@ mod ejection;
 mod endpoint;
 mod hashing;
 mod latency;
-mod limits;
+mod circuit_breaker;
 mod tiers;
 
+pub use circuit_breaker::{Overloaded, Permit, RetryPermit};
 pub use endpoint::{EndpointState, Lease, Outcome};
 pub use hashing::hash;
-pub use limits::{Overloaded, Permit, RetryPermit};
 
 use crate::snapshot::{Balancing, Cluster, Endpoint, Endpoints, HashKey, Health, Locality};
 use arc_swap::ArcSwap;
+use circuit_breaker::Counts;
 use hashing::Table;
 use http::header::HOST;
 use http::request::Parts;
-use limits::Counts;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
 use std::sync::Arc;

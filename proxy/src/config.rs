@@ -3,11 +3,11 @@
 mod agent;
 mod fields;
 mod health;
-mod hosted;
+mod workloads;
 mod listen;
 mod pod;
 mod probes;
-mod problems;
+mod errors;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -16,16 +16,16 @@ mod values;
 mod workload;
 
 pub use agent::{Agent, AgentKind};
+pub use errors::{InvalidConfig, Problem};
 pub use health::{HealthCheck, Probe};
-pub use hosted::Hosted;
 pub use listen::{Bind, Listen};
 pub use pod::Pod;
 pub use probes::{ContainerProbe, HttpQuestion, ProbeKind, Question, Scheme};
-pub use problems::{InvalidConfig, Problem};
 pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
 pub use users::Users;
 pub use values::{Egress, HostPort, Label, LogFormat, Protocol, Redirection, Subdomain};
 pub use workload::{Port, Workload};
+pub use workloads::Hosted;
 
 use fields::Fields;
 use ipnet::IpNet;
@@ -180,7 +180,7 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
     let join_token = read_join_token(&mut fields);
     let pod = Pod::read(&mut fields);
     if several {
-        hosted::check_joining(&fields, &controllers, join_token.as_ref());
+        workloads::check_joining(&fields, &controllers, join_token.as_ref());
     } else if pod.is_none() && controllers.is_empty() && join_token.is_none() {
         let text = "is missing; list the controllers, or provide a join token that contains them";
         fields.problem("controllers", text);
@@ -198,7 +198,7 @@ fn read(mut fields: Fields<'_>) -> Option<Hosted> {
             several,
         );
     }
-    let listed = hosted::read(&mut fields, &data_directory);
+    let listed = workloads::read(&mut fields, &data_directory);
     let listen = Listen::read(fields.mapping("listen"));
     let advertise = read_advertise(fields.mapping("advertise"), &listen);
     let egress = fields.text("egress").unwrap_or_default();
@@ -291,8 +291,8 @@ fn read_workload(fields: &mut Fields<'_>, several: bool, is_pod: bool) -> Option
     let is_wanted = fields.has("workload") && !several;
     let workload = fields.mapping("workload");
     let form = match is_pod {
-        true => hosted::Form::Pod,
-        false => hosted::Form::One,
+        true => workloads::Form::Pod,
+        false => workloads::Form::One,
     };
     match is_wanted {
         true => Workload::read(workload, form).map(|read| read.workload),

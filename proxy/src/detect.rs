@@ -1,7 +1,7 @@
 //! What a connection speaks, from its first bytes. Pure: who reads, and how long it waits, is `inbound`'s and `outbound`'s.
 
 mod first_line;
-pub mod hello;
+pub mod sni;
 
 pub use first_line::{FirstLine, HiddenRequest};
 

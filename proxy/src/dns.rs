@@ -1,6 +1,6 @@
 //! DNS for the host: `<service>.<namespace>.mesh` is answered from what the control plane tells, everything else is passed on.
 
-pub(crate) mod answer;
+pub(crate) mod message;
 mod serve;
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use crate::http1::{
     BodyDecoder, BodyEncoder, Decoded, Framing, SectionReader, SyntaxError, encode_request,
     encode_response, parse_request, parse_response,
 };
-use crate::wire::PingScanner;
+use crate::transport::PingScanner;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Version};
 use std::collections::VecDeque;
@@ -127,18 +127,18 @@ fn detection(input: &[u8]) {
         let mut line = FirstLine::EMPTY;
         assert!(line.check(input).is_ok());
     }
-    detect::hello::asked(input);
+    detect::sni::asked(input);
     let mut scanner = PingScanner::default();
     let in_parts: u32 = input.chunks(5).map(|part| scanner.scan(part)).sum();
     assert_eq!(in_parts, PingScanner::default().scan(input));
 }
 
 fn dns(input: &[u8]) {
-    if let Ok(question) = crate::dns::answer::read(input) {
+    if let Ok(question) = crate::dns::message::read(input) {
         question.target();
     }
     let (query, response) = input.split_at(input.len() / 2);
-    crate::resolvers::answers(query, response);
+    crate::dns_upstream::answers(query, response);
 }
 
 fn envoy_stats(input: &[u8]) {

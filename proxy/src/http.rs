@@ -4,9 +4,9 @@
 //! response is 101 (or 2xx to a CONNECT). Each server and client here translates that to and from its own wire.
 
 mod admission;
-mod application;
+mod client;
 mod body;
-mod copy;
+mod tee;
 mod cors;
 mod exchange;
 mod failure;
@@ -15,7 +15,7 @@ mod handler;
 mod headers;
 mod interim;
 mod large_heads;
-mod login;
+mod connection_auth;
 mod matching;
 mod mesh;
 mod pool;
@@ -25,12 +25,12 @@ mod rewrite;
 mod serve;
 mod tunnel;
 mod upgrade;
-mod watch;
+mod response_guard;
 
 pub use admission::SharedSlots;
-pub use application::Application;
 pub use body::{Body, BodyError};
-pub use copy::{BodyCopy, Uncopied};
+pub use client::Application;
+pub use connection_auth::Login;
 pub use cors::{CrossOrigin, preflight};
 pub use exchange::exchange;
 pub use failure::{Asked, Failure, Unserved};
@@ -42,13 +42,13 @@ pub use headers::{
 };
 pub use interim::Interim;
 pub use large_heads::HeadReservation;
-pub use login::Login;
 pub use matching::{is_target, select};
 pub use mesh::{Arrival, ClientIp, Kind, Recipient, arrive};
 pub use replay::Replay;
+pub use response_guard::{Waiting, Watch};
 pub use retry::{backoff, grpc_status, is_gateway_error, retriable_status, worth_retrying};
 pub use rewrite::{redirect, rewrite};
 pub use serve::{answer, respond_with, serve_http2};
+pub use tee::{BodyCopy, Uncopied};
 pub use tunnel::{TunnelError, tunnel};
 pub use upgrade::Upgrade;
-pub use watch::{Waiting, Watch};

@@ -2,7 +2,7 @@
 
 mod credentials;
 mod issue;
-mod joining;
+mod bootstrap;
 mod key;
 mod pod;
 mod renewal;
@@ -10,11 +10,11 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod verify;
-mod wanted;
+mod requested_id;
 
+pub use bootstrap::{Joining, Tokens};
 pub use credentials::{CredentialError, Credentials};
 pub use issue::{IssueError, JoinFailure};
-pub use joining::{Joining, Tokens};
 pub use key::{KeyError, PrivateKey};
 pub use pod::Projected;
 pub(crate) use renewal::now;

@@ -3,16 +3,16 @@
 //! The mesh port takes both what peers send there, mutual TLS with `maille/1` in it, and what was redirected from an
 //! application's port, which is unmeshed. The original destination tells which.
 
-mod arrivals;
+mod demux;
 mod connection;
-mod foreign;
+mod interop;
 mod mesh;
 mod opaque;
 mod plain;
 mod port;
 mod request;
 
-pub use arrivals::Arrivals;
+pub use demux::Arrivals;
 
 use crate::config::ClientAddress;
 use crate::http::Application;

@@ -1,19 +1,19 @@
 //! Sockets: accepting, where a redirected connection was going, connecting, cutting.
 
 mod dialer;
-mod kept;
+mod fd_store;
 mod listening;
-mod owner;
+mod sock_diag;
 mod prefixed;
 mod redirected;
 mod transparent;
 
 pub use dialer::Dialer;
-pub use kept::{Kept, tell_started};
+pub use fd_store::{Kept, tell_started};
 pub use listening::others_listen;
-pub use owner::{Owner, Owners, is_welcome};
 pub use prefixed::Prefixed;
 pub use redirected::{is_redirected, source};
+pub use sock_diag::{Owner, Owners, is_welcome};
 pub(crate) use transparent::acquire_capability;
 
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};

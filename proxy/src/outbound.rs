@@ -1,19 +1,19 @@
 //! The life of a connection from this workload: where it goes, what it speaks, which route and endpoint, and on to the peer.
 
-mod binding;
-mod claims;
+mod destination;
+mod uid_map;
 mod connection;
-mod departures;
-mod gate;
+mod demux;
+mod source_workload;
 mod mirror;
 mod opaque;
 mod request;
 mod target;
-mod upstreams;
+mod explicit_listeners;
 
-pub use claims::Claims;
-pub use departures::Departures;
-pub use gate::Gate;
+pub use demux::Departures;
+pub use source_workload::Gate;
+pub use uid_map::Claims;
 
 use crate::http::Failure;
 use crate::metrics::Direction;
@@ -21,7 +21,7 @@ use crate::net;
 use crate::shared::{Shared, accept_all};
 use crate::snapshot::{Locality, Resolution};
 use crate::telemetry::Pace;
-use binding::{Bindings, Bound, Cluster, Tried};
+use destination::{Bindings, Bound, Cluster, Tried};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 mod instance;
 mod lease;
-mod place;
+mod advertise;
 #[cfg(test)]
 mod tests;
 

@@ -9,7 +9,7 @@ use crate::snapshot::{Directory, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::Mesh;
-use crate::wire;
+use crate::transport;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl Shared {
     pub fn serve_http2<E: Future<Output = ()>, H: Handler>(
         &self,
         stream: Stream,
-        client: wire::Client,
+        client: transport::Client,
         ending: E,
         handler: H,
     ) -> impl Future<Output = ()> + use<E, H> {

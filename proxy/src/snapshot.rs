@@ -1,7 +1,7 @@
 //! What the control plane told us: immutable values in the proxy's own terms, published whole, read without locks.
 
 mod cluster;
-mod directory;
+mod resolver;
 mod inbound;
 mod listener;
 mod route;
@@ -11,9 +11,9 @@ pub use cluster::{
     Balancing, Cluster, Endpoint, Endpoints, HashKey, Health, Limits, Locality, MeshAddress,
     MeshForm, Outlier, RetryBudget,
 };
-pub use directory::{Directory, InUse, Resolution, ResolveFuture, SettleFuture};
 pub use inbound::{Action, Inbound, InboundPort, LogForm, Mtls, Pattern, Rule, Upstream};
 pub use listener::{Host, Listener, Protocol, Revoked, Roots, Servers};
+pub use resolver::{Directory, InUse, Resolution, ResolveFuture, SettleFuture};
 pub use route::{
     Backend, Backends, Cors, DirectResponse, Forward, HeaderChange, HeaderChanges, HeaderMatch,
     HeaderTest, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, RetryOn,

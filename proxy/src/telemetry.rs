@@ -1,8 +1,8 @@
 //! What the process tells of itself: the log, whose level can be changed while it runs.
 
-mod pace;
+mod log_throttle;
 
-pub use pace::Pace;
+pub use log_throttle::Pace;
 
 use crate::config::LogFormat;
 use std::io::IsTerminal;

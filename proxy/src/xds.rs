@@ -4,13 +4,13 @@
 //! controller what was called. What was told last is kept on disk (`saving` says when), and stays in force while the control plane is silent.
 
 mod client;
-mod directory;
+mod resolver;
 mod disk;
-mod names;
-mod own;
+mod subscriptions;
+mod deferred_ack;
 mod publish;
-mod reports;
-mod saving;
+mod lrs;
+mod persist;
 mod state;
 mod stream;
 #[cfg(test)]
@@ -19,6 +19,6 @@ mod translate;
 mod workload;
 
 pub use client::{Settings, start};
-pub use directory::{Answer, Status, Xds};
-pub use reports::report;
+pub use lrs::report;
+pub use resolver::{Answer, Status, Xds};
 pub use workload::Workload;

@@ -2,7 +2,7 @@
 //! directory of a generation; moving the link changes all three at once, as Kubernetes does it with a volume.
 
 use super::certificate;
-use crate::controllers::Backoff;
+use crate::control_plane::Backoff;
 use crate::identity::Credentials;
 use crate::supervise::Pending;
 use aws_lc_rs::digest::{Context, SHA256};

@@ -1,9 +1,9 @@
 //! Passes calls on to a controller, bytes untouched, both ways, with trailers.
 
-use super::question::{Acquaintance, Question};
-use super::relayed::Relayed;
+use super::failover::{Acquaintance, Question};
+use super::response::Relayed;
 use super::upstream::Upstream;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::identity::Identity;
 use crate::metrics::Metrics;
 use crate::registration::Standing;

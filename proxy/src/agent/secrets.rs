@@ -1,7 +1,7 @@
 //! SDS: the one secret `own`, in deltas and in whole states, pushed anew at every renewal.
 
 use super::certificate::{self, OWN};
-use super::whole;
+use super::sotw;
 use crate::identity::Credentials;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ impl SecretDiscoveryService for Secrets {
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamSecretsStream>, Status> {
-        let state = whole::Stream::default();
+        let state = sotw::Stream::default();
         let talk = Talk::new(request.into_inner(), state, self.credentials.clone());
         Ok(Response::new(talk.responses()))
     }
@@ -87,7 +87,7 @@ impl Conversation for delta::Server {
     }
 }
 
-impl Conversation for whole::Stream {
+impl Conversation for sotw::Stream {
     type Request = DiscoveryRequest;
     type Response = DiscoveryResponse;
 

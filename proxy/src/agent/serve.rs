@@ -1,9 +1,9 @@
 //! What comes in at the socket and the port: connections, and which service each call is for.
 
 use super::executor::Supervised;
+use super::failover::Acquaintance;
 use super::files::Files;
 use super::loopback::Loopback;
-use super::question::Acquaintance;
 use super::relay::{Relay, STREAM_WINDOW, WINDOW};
 use super::secrets::Secrets;
 use super::socket::Socket;

@@ -6,7 +6,7 @@ mod secrets;
 
 use super::{Relay, Settings, Socket, start};
 use crate::config::HostPort;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::fakes::{Authority, spiffe};
 use crate::identity::{Credentials, Identity};
 use crate::metrics::Metrics;

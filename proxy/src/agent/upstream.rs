@@ -2,9 +2,9 @@
 
 use super::executor::Supervised;
 use super::relay::{STREAM_WINDOW, WINDOW};
-use super::said::Telling;
+use super::replay::Telling;
 use crate::config::HostPort;
-use crate::controllers::{
+use crate::control_plane::{
     Backoff, Controllers, DialError, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_LIMIT, dial,
 };
 use crate::identity::Credentials;

@@ -1,16 +1,16 @@
 //! The parts that sidecar and agent have in common: identity, what the control plane tells, DNS, registration, administration.
 
-use super::member::Member;
 use super::shutdown::Parts;
 use super::trim;
+use super::workload::Member;
 use crate::admin::{self, Admin, Envoy, Scope, Workloads};
 use crate::config::{Bind, Config};
 use crate::dns;
+use crate::dns_upstream::Resolvers;
 use crate::drain::{Drain, DrainRequest};
 use crate::health::Probes;
 use crate::metrics::Metrics;
 use crate::net::{self, Kept};
-use crate::resolvers::Resolvers;
 use crate::supervise::{Endings, Readiness, Tasks, tasks};
 use crate::telemetry::LogLevel;
 use anyhow::Context;

@@ -1,7 +1,7 @@
 //! The accept loops of both directions, on one worker or several.
 
 use super::common::Common;
-use super::member::Member;
+use super::workload::Member;
 use crate::access_log::AccessLog;
 use crate::config::{Bind, Config, Egress};
 use crate::drain::Drain;

@@ -1,7 +1,7 @@
 //! What the configuration says of the way to the control plane: the join token and the controllers.
 
 use crate::config::{Config, HostPort, JoinToken as Where, Pod};
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::files::{self, Format};
 use crate::identity::{Joining, Projected, Tokens};
 use std::error::Error;

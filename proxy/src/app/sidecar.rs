@@ -2,8 +2,8 @@
 
 use super::common::Common;
 use super::data_path::DataPath;
-use super::member::Member;
 use super::shutdown::Signals;
+use super::workload::Member;
 use crate::config::Hosted;
 use crate::drain::Drain;
 use crate::net::Kept;

@@ -1,6 +1,6 @@
 //! Reads the fields of one mapping by name and type, and reports every field that nobody asked for.
 
-use super::problems::Problems;
+use super::errors::Problems;
 use super::values::Span;
 use serde_json::{Map, Value};
 use std::fmt::Display;

@@ -5,7 +5,7 @@ use super::{ClientAddress, ForwardedFor};
 use super::{Config, Hosted};
 
 mod pods;
-mod several;
+mod multiple_workloads;
 
 const WORKLOAD: &str = "workload: {namespace: shop, name: web-1, addresses: [10.0.0.1]}";
 

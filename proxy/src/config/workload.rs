@@ -3,9 +3,9 @@
 use super::JoinToken;
 use super::fields::Fields;
 use super::health::HealthCheck;
-use super::hosted::Form;
 use super::users::Users;
 use super::values::{Address, Label, Protocol, Subdomain};
+use super::workloads::Form;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{AddrParseError, IpAddr, SocketAddr};

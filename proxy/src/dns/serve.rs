@@ -1,11 +1,11 @@
 //! The sockets: UDP and TCP on each address.
 
-use super::answer::{Known, Question, Target, read};
+use super::message::{Known, Question, Target, read};
 use super::{Counters, Outcome};
 use crate::config::Bind;
+use crate::dns_upstream::Resolvers;
 use crate::metrics::Metrics;
 use crate::net::{self, Kept};
-use crate::resolvers::Resolvers;
 use crate::snapshot::{Directory, Host};
 use crate::supervise::Tasks;
 use crate::xds::{Answer, Xds};

@@ -1,13 +1,13 @@
 //! Raw packets over UDP and TCP against a fake control plane and a fake resolver.
 #![allow(clippy::unwrap_used)]
 
-use super::answer::{Known, Target, read};
+use super::message::{Known, Target, read};
 use super::start;
 use crate::config::Bind;
+use crate::dns_upstream::Resolvers;
 use crate::fakes::eventually;
 use crate::metrics::Metrics;
 use crate::net::Kept;
-use crate::resolvers::Resolvers;
 use crate::snapshot::{Directory, Host};
 use crate::supervise::{Tasks, tasks};
 use crate::testing::pair::free;

@@ -1,13 +1,13 @@
 //! One body type for everything that is carried, so that nothing is boxed on the way.
 
-use super::copy::Copied;
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
 use super::headers::{FORWARDED_FOR, forget_caller};
 use super::replay::Replay;
-use super::watch::{Watch, size};
+use super::response_guard::{Watch, size};
+use super::tee::Copied;
 use crate::http1::FIELD_NAMES;
-use crate::wire::{Receive, StreamLease};
+use crate::transport::{Receive, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::HeaderMap;

@@ -12,7 +12,7 @@ use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
 use crate::supervise::Tasks;
 use crate::tls::Revision;
-use crate::wire::{self, DialError, Peer, SendError, Server, StreamLease};
+use crate::transport::{self, DialError, Peer, SendError, Server, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::client::{ResponseFuture, SendRequest};
@@ -83,7 +83,7 @@ struct Exchange {
     server: Server,
     limits: HttpLimits,
     response: ResponseFuture,
-    sending: Option<wire::Send<Body>>,
+    sending: Option<transport::Send<Body>>,
     interim: Option<Interim>,
     upgrade: Option<Upgrade>,
 }
@@ -123,7 +123,7 @@ impl Exchange {
             server,
             limits,
             response,
-            sending: (!is_empty).then(|| wire::Send::new(stream, body, Reason::CANCEL)),
+            sending: (!is_empty).then(|| transport::Send::new(stream, body, Reason::CANCEL)),
             interim,
             upgrade,
         })
@@ -204,7 +204,7 @@ fn failure(error: &h2::Error) -> Failure {
         Some(Reason::REFUSED_STREAM) => Failure::Refused,
         // Only the streams after the last one that a GOAWAY names get this (RFC 9113 §6.8).
         Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => Failure::Unseen,
-        Some(reason) if u32::from(reason) == wire::UNSEEN => Failure::Unseen,
+        Some(reason) if u32::from(reason) == transport::UNSEEN => Failure::Unseen,
         // `h2` has found the response malformed or too large.
         Some(Reason::PROTOCOL_ERROR) if error.is_reset() && error.is_library() => {
             Failure::BadResponse

@@ -3,7 +3,7 @@
 use super::body::Body;
 use super::headers::is_grpc;
 use crate::http1::SyntaxError;
-use crate::wire;
+use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -213,7 +213,7 @@ impl Failure {
             Self::Reset => Some(Reason::INTERNAL_ERROR),
             // An application that cannot be connected to has not seen it either.
             Self::Refused | Self::Connect => Some(Reason::REFUSED_STREAM),
-            Self::Unseen => Some(Reason::from(wire::UNSEEN)),
+            Self::Unseen => Some(Reason::from(transport::UNSEEN)),
             _ => None,
         }
     }

@@ -6,7 +6,7 @@ use super::large_heads::content_size;
 use super::upgrade::Upgrade;
 use crate::http1::Verbatim;
 use crate::tls::Revision;
-use crate::wire::{self, ClientPings, Server};
+use crate::transport::{self, ClientPings, Server};
 use h2::ext::Protocol;
 use http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -51,7 +51,7 @@ pub(super) fn depart(
 ) -> Result<(), Failure> {
     let is_current = server == Server::Proxy(Revision::Current);
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
-    wire::forget_own(headers);
+    transport::forget_own(headers);
     if upgrade.is_some() {
         hide_length(headers, is_current);
     }
@@ -59,20 +59,22 @@ pub(super) fn depart(
         return Err(Failure::BadRequest);
     }
     if is_current && let Some(ClientIp(address)) = extensions.remove() {
-        headers.extend(HeaderValue::try_from(address.to_string()).map(|it| (wire::CLIENT, it)));
+        headers
+            .extend(HeaderValue::try_from(address.to_string()).map(|it| (transport::CLIENT, it)));
     }
     if let Some(Upgrade(Some(protocol))) = upgrade {
         let method = std::mem::replace(&mut request.method, Method::CONNECT);
         if method != Method::GET {
-            headers.extend(HeaderValue::try_from(method.as_str()).map(|it| (wire::METHOD, it)));
+            headers
+                .extend(HeaderValue::try_from(method.as_str()).map(|it| (transport::METHOD, it)));
         }
         extensions.insert(Protocol::from(protocol.to_str().unwrap_or_default()));
     }
     if let Some(port) = port {
-        headers.insert(wire::PORT, port.clone());
+        headers.insert(transport::PORT, port.clone());
         match request.version {
-            Version::HTTP_2 => drop(headers.insert(wire::FORM, wire::HTTP_2)),
-            Version::HTTP_10 => drop(headers.insert(wire::FORM, wire::HTTP_10)),
+            Version::HTTP_2 => drop(headers.insert(transport::FORM, transport::HTTP_2)),
+            Version::HTTP_10 => drop(headers.insert(transport::FORM, transport::HTTP_10)),
             _ => {}
         }
     } else {
@@ -94,7 +96,7 @@ pub(super) fn depart(
 
 /// Far beyond its limit, such a sidecar closes the connection that other requests share.
 fn fits_original(headers: &HeaderMap, target: usize) -> bool {
-    wire::fits_original_revision(content_size(headers) + target, headers.len())
+    transport::fits_original_revision(content_size(headers) + target, headers.len())
 }
 
 /// Returns false if the body has a transfer coding that the recipient cannot learn of.
@@ -110,7 +112,7 @@ fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_current:
 /// Hides a `Content-Length` that does not describe the DATA frames of its stream.
 fn hide_length(headers: &mut HeaderMap, is_current: bool) {
     let length = headers.remove(CONTENT_LENGTH).filter(|_| is_current);
-    headers.extend(length.map(|length| (wire::LENGTH, length)));
+    headers.extend(length.map(|length| (transport::LENGTH, length)));
 }
 
 /// An HTTP/2 application expects `:authority` where HTTP/1 has `Host`.
@@ -136,9 +138,9 @@ fn name_authority(request: &mut request::Parts) {
 /// Restores a request that a sidecar has sent. Returns `None` if it is not valid `maille/1`.
 pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arrival> {
     let (headers, extensions) = (&mut request.headers, &mut request.extensions);
-    let port = headers.remove(wire::PORT)?;
+    let port = headers.remove(transport::PORT)?;
     let port = port.to_str().ok()?.parse().ok().filter(|port| *port > 0)?;
-    let form = headers.remove(wire::FORM);
+    let form = headers.remove(transport::FORM);
     let (version, kind) = match form.as_ref().map(HeaderValue::as_bytes) {
         None => (Version::HTTP_11, Kind::Http),
         Some(b"http/1.0") => (Version::HTTP_10, Kind::Http),
@@ -151,11 +153,13 @@ pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arriva
     } else if let Some(verbatim) = Verbatim::take_from(headers) {
         extensions.insert(verbatim);
     }
-    if let Some(address) = headers.remove(wire::CLIENT) {
+    if let Some(address) = headers.remove(transport::CLIENT) {
         extensions.insert(ClientIp(address.to_str().ok()?.parse().ok()?));
     }
     // Any other length would announce a body that the stream does not carry.
-    if let Some(length) = headers.remove(wire::LENGTH).filter(|length| length == "0")
+    if let Some(length) = headers
+        .remove(transport::LENGTH)
+        .filter(|length| length == "0")
         && request.method == Method::CONNECT
     {
         headers.insert(CONTENT_LENGTH, length);
@@ -168,7 +172,7 @@ pub fn arrive(request: &mut request::Parts, pings: ClientPings) -> Option<Arriva
 /// Turns an extended CONNECT into the upgrade that it stands for, and marks a plain CONNECT.
 pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
     let protocol = request.extensions.remove::<Protocol>();
-    let method = request.headers.remove(wire::METHOD);
+    let method = request.headers.remove(transport::METHOD);
     if let Some(protocol) = protocol {
         let mut offered = protocol.as_str().split(',');
         // An application that switched to h2c would receive requests that no policy has seen.
@@ -219,13 +223,13 @@ impl Recipient {
     pub(super) fn prepare(self, response: &mut response::Parts) -> Result<(), Failure> {
         let (headers, is_current) = (&mut response.headers, self.understands_verbatim());
         // An application must not speak for its sidecar.
-        headers.remove(wire::UPGRADE);
-        headers.remove(wire::LENGTH);
+        headers.remove(transport::UPGRADE);
+        headers.remove(transport::LENGTH);
         Verbatim::take_from(headers);
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             response.status = StatusCode::OK;
             let accepted = headers.remove(UPGRADE);
-            headers.extend(accepted.map(|accepted| (wire::UPGRADE, accepted)));
+            headers.extend(accepted.map(|accepted| (transport::UPGRADE, accepted)));
         }
         if self.is_head_upgrade {
             hide_length(headers, is_current);
@@ -250,7 +254,7 @@ pub(super) fn restore_response(
         if let Some(verbatim) = Verbatim::take_from(headers) {
             response.extensions.insert(verbatim);
         }
-        if let Some(length) = upgrade.and_then(|_| headers.remove(wire::LENGTH)) {
+        if let Some(length) = upgrade.and_then(|_| headers.remove(transport::LENGTH)) {
             headers.insert(CONTENT_LENGTH, length);
         }
     }
@@ -258,7 +262,7 @@ pub(super) fn restore_response(
         // From a sidecar, a 200 without this header comes from an application that has declined.
         // From any other server, it accepts the upgrade (RFC 8441 §5).
         let accepted = match server {
-            Server::Proxy(_) => headers.remove(wire::UPGRADE),
+            Server::Proxy(_) => headers.remove(transport::UPGRADE),
             Server::Other => Some(offered.clone()),
         };
         if let Some(accepted) = accepted {

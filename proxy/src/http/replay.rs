@@ -167,7 +167,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::apps::{LIMIT, eventually};
-    use crate::wire::Receive;
+    use crate::transport::Receive;
     use http_body_util::BodyExt;
 
     async fn read(replay: &Replay) -> Bytes {

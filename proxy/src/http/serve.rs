@@ -11,7 +11,7 @@ use super::mesh::{self, FromHttp2, Recipient};
 use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
 use crate::drain::Work;
-use crate::wire;
+use crate::transport;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::maybe_done;
@@ -29,7 +29,7 @@ use tokio::sync::{Notify, SemaphorePermit};
 /// has begun or `ending` has completed, it takes no new request.
 pub async fn serve_http2(
     io: impl AsyncRead + AsyncWrite + Unpin,
-    client: wire::Client,
+    client: transport::Client,
     (limits, slots): (HttpLimits, SharedSlots),
     work: Work,
     ending: impl Future<Output = ()>,
@@ -47,7 +47,7 @@ pub async fn serve_http2(
             () = server.closing.notified() => {}
         }
     };
-    let ended = wire::serve(io, client, limits, work, ending, |it| server.admit(it)).await;
+    let ended = transport::serve(io, client, limits, work, ending, |it| server.admit(it)).await;
     if let Err(error) = ended {
         tracing::debug!(%error, "HTTP/2 connection closed");
     }
@@ -62,7 +62,7 @@ struct Server<H> {
 
 impl<H: Handler> Server<H> {
     /// The futures that follow are boxed, so that a stream is small while it waits.
-    async fn admit(&self, mut stream: wire::Stream) {
+    async fn admit(&self, mut stream: transport::Stream) {
         let (uri, headers) = (stream.request.uri(), stream.request.headers());
         let admitted = match HeadReservation::for_http2(uri, headers, &self.limits) {
             Err(failure) => Err(failure),
@@ -89,11 +89,11 @@ impl<H: Handler> Server<H> {
     }
 
     /// `held` is released when the response begins.
-    async fn serve(&self, stream: wire::Stream, held: (SemaphorePermit<'_>, HeadReservation)) {
+    async fn serve(&self, stream: transport::Stream, held: (SemaphorePermit<'_>, HeadReservation)) {
         let (mut parts, body) = stream.request.into_parts();
         parts.version = Version::HTTP_2;
         parts.extensions.insert(FromHttp2(stream.pings));
-        wire::forget_own(&mut parts.headers);
+        transport::forget_own(&mut parts.headers);
         // Routes and applications must see the same host (RFC 9113 §8.3.1).
         if parts.uri.authority().is_some() {
             parts.headers.remove(HOST);
@@ -197,7 +197,7 @@ pub async fn respond_with(
         match respond.send_response(Response::from_parts(parts, ()), is_empty) {
             Ok(_) if is_empty => return,
             // Not CANCEL, which a client takes for its own doing.
-            Ok(stream) => wire::Send::new(stream, body, Reason::INTERNAL_ERROR),
+            Ok(stream) => transport::Send::new(stream, body, Reason::INTERNAL_ERROR),
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }
     };

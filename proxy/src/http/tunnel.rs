@@ -2,7 +2,7 @@
 
 use super::exchange::unreachable;
 use super::failure::{ERROR, Failure};
-use crate::wire::{self, DialError, Peer, Tunnel};
+use crate::transport::{self, DialError, Peer, Tunnel};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -67,8 +67,10 @@ pub async fn tunnel(
     let mut request = Request::new(());
     *request.method_mut() = Method::CONNECT;
     *request.uri_mut() = Uri::from_static("maille");
-    request.headers_mut().insert(wire::PORT, port.clone());
-    request.headers_mut().insert(wire::FORM, wire::TCP);
+    request.headers_mut().insert(transport::PORT, port.clone());
+    request
+        .headers_mut()
+        .insert(transport::FORM, transport::TCP);
     let (response, stream) = send.send_request(request, false)?;
     // The peer answers once its application has taken the connection.
     let response = tokio::time::timeout(limit, response)

@@ -4,7 +4,7 @@ use super::credentials::{self, CredentialError, Credentials, Parts};
 use super::key::{KeyError, PrivateKey};
 use super::verify::check_identity;
 use crate::config::HostPort;
-use crate::controllers::{ConnectError, connect};
+use crate::control_plane::{ConnectError, connect};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use rustls::ClientConfig;

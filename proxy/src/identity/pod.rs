@@ -3,7 +3,7 @@
 use super::credentials::Credentials;
 use super::issue::{self, Wanted};
 use super::key::PrivateKey;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 use std::error::Error;

@@ -2,13 +2,13 @@
 
 mod join;
 
+use super::bootstrap::Joining;
 use super::credentials::{CredentialError, Credentials};
 use super::issue::{self, JoinFailure};
-use super::joining::Joining;
 use super::key::{KeyError, PrivateKey};
+use super::requested_id::{check, wanted};
 use super::store::{StoreError, Stored};
-use super::wanted::{check, wanted};
-use crate::controllers::{Backoff, Controllers};
+use crate::control_plane::{Backoff, Controllers};
 use crate::snapshot::Snapshot;
 use crate::supervise::Tasks;
 use rustls::pki_types::CertificateDer;

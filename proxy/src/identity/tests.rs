@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::fakes::{
     Authority, Caller, Controller, TRUST_DOMAIN, eventually, serve, spiffe, stand_still,
 };

@@ -3,11 +3,11 @@
 use super::port::PortView;
 use super::request::{Caller, ToPort};
 use crate::detect::Detected;
+use crate::detect_io::open;
 use crate::metrics::Direction;
-use crate::opening::open;
 use crate::snapshot::Protocol;
 use crate::tcp::{Stream, relay};
-use crate::wire;
+use crate::transport;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,8 +45,8 @@ pub(super) async fn serve(
         Detected::Http1 => shared.serve_http1(client, caller.lapses(), handler).await,
         Detected::Http2 => {
             let kind = match caller.peer {
-                Some(_) => wire::Client::Workload,
-                None => wire::Client::Unknown,
+                Some(_) => transport::Client::Workload,
+                None => transport::Client::Unknown,
             };
             let serving = shared.serve_http2(client, kind, caller.lapses(), handler);
             serving.await;

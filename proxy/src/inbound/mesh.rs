@@ -1,7 +1,7 @@
 //! A connection of a peer: mutual TLS, then `maille/1`; what others speak goes to `foreign`.
 
 use super::request::Caller;
-use super::{ANOTHER_WORKLOAD, Ends, Inbound, connection, foreign};
+use super::{ANOTHER_WORKLOAD, Ends, Inbound, connection, interop};
 use crate::http::{
     Arrival, Asked, Body, Failure, HeadReservation, Kind, Recipient, answer, arrive, respond_with,
 };
@@ -9,7 +9,7 @@ use crate::metrics::Direction;
 use crate::snapshot::Protocol;
 use crate::tcp;
 use crate::tls::{self, Accepted, Form, Greeting, Mesh, Revision, TlsError};
-use crate::wire::{self, Receive, Stream, Tunnel};
+use crate::transport::{self, Receive, Stream, Tunnel};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use h2::server::SendResponse;
@@ -75,7 +75,7 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
         // Boxed: what peers mostly speak must not take its room.
         (form, Some(port)) if caller.inbound.serves(port) => {
             let stream = tcp::Stream::new(TlsStream::Server(tls));
-            return Box::pin(foreign::serve(caller, stream, form, port)).await;
+            return Box::pin(interop::serve(caller, stream, form, port)).await;
         }
         (_, Some(_)) => {
             return shared
@@ -88,8 +88,8 @@ async fn serve_accepted(inbound: Arc<Inbound>, accepted: Result<Accepted, TlsErr
                 .error(Direction::Inbound, "", "no_target_port");
         }
     }
-    let (client, work) = (wire::Client::Proxy(revision), shared.drain.work());
-    let ended = wire::serve(
+    let (client, work) = (transport::Client::Proxy(revision), shared.drain.work());
+    let ended = transport::serve(
         tls,
         client,
         shared.limits,
@@ -168,7 +168,9 @@ async fn serve_tunnel(
         }
     }
     let mut accepted = Response::new(());
-    accepted.headers_mut().insert(wire::FORM, wire::TCP);
+    accepted
+        .headers_mut()
+        .insert(transport::FORM, transport::TCP);
     let Ok(send) = respond.send_response(accepted, false) else {
         return;
     };

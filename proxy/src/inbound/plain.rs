@@ -3,10 +3,10 @@
 use super::port::PortView;
 use super::request::Caller;
 use super::{Ends, Inbound, connection};
+use crate::detect_io::{HEAD_START, speaks};
 use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;
-use crate::opening::{HEAD_START, speaks};
 use crate::snapshot::{Mtls, Protocol};
 use crate::tcp::Stream;
 use std::net::SocketAddr;

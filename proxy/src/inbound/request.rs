@@ -12,7 +12,7 @@ use crate::http1::Verbatim;
 use crate::metrics::Direction;
 use crate::policy::{Path, PeerIdentity, RequestFacts, allows_paths, before_host};
 use crate::snapshot::{PathMatch, PathRewrite, Protocol};
-use crate::wire;
+use crate::transport;
 use h2::Reason;
 use http::{HeaderValue, Method, Request, Response, Version};
 use std::net::IpAddr;
@@ -279,7 +279,7 @@ impl Handler for ToPort {
                 let answered = self.caller.answer_peer(self.port, request).await;
                 // Whoever speaks plain HTTP knows only this reason for the same.
                 answered.map_err(|reason| match u32::from(reason) {
-                    wire::UNSEEN => Reason::REFUSED_STREAM,
+                    transport::UNSEEN => Reason::REFUSED_STREAM,
                     _ => reason,
                 })
             }

@@ -3,7 +3,7 @@
 //! Its statistics carry the names that the control plane gives to filters and clusters; `docs/guides/envoy.md` says what becomes of which. A label that
 //! Envoy does not tell apart is `other`, as where a family is full. What is not in the table is left out.
 
-mod about;
+mod stat_name;
 #[cfg(test)]
 mod tests;
 
@@ -11,8 +11,8 @@ use super::labels::{LatencyLabels, StatusLabels};
 use super::{
     AuthorizationLabels, ConnectionLabels, Direction, ErrorLabels, HandshakeLabels, Metrics,
 };
-use about::About;
 use prometheus_client::metrics::counter::Counter;
+use stat_name::About;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,7 +157,7 @@ impl Translation {
                 self.judged("audit", 0).inc_by(value);
             }
             // Where a connection carries requests, it is nobody's in particular.
-            ConnectionsOpen if !about::is_opaque(of) => {}
+            ConnectionsOpen if !stat_name::is_opaque(of) => {}
             _ => {
                 if let Some(about) = About::parse(of) {
                     self.take_of(meaning, &about, value);

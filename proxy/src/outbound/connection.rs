@@ -1,17 +1,17 @@
 //! One connection to a known destination: what it speaks, then its requests or its bytes.
 
 use super::Outbound;
-use super::binding::Binding;
+use super::destination::Binding;
 use super::opaque::{self, Connected};
 use super::target::OpaqueError;
 use crate::balance::hash;
 use crate::detect::Detected;
+use crate::detect_io::{HEAD_START, hello, open};
 use crate::http::{Body, Failure, Handler, reject_connection};
 use crate::metrics::Direction;
-use crate::opening::{HEAD_START, hello, open};
 use crate::snapshot::{InUse, Protocol};
 use crate::tcp::Stream;
-use crate::wire;
+use crate::transport;
 use h2::Reason;
 use http::{Request, Response};
 use std::future::pending;
@@ -152,7 +152,7 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
             return shared.serve_http1(stream, pending(), handler).await;
         }
         Detected::Http2 if may_be_http => {
-            let client = wire::Client::Workload;
+            let client = transport::Client::Workload;
             return shared.serve_http2(stream, client, pending(), handler).await;
         }
         _ => {}
@@ -165,7 +165,7 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
 
 async fn carry(
     outbound: &Outbound,
-    bound: &Arc<super::binding::Bound>,
+    bound: &Arc<super::destination::Bound>,
     mut stream: Stream,
     ready: Option<Connected>,
     client: u64,

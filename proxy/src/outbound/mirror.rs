@@ -1,7 +1,7 @@
 //! Copies of requests: sent beside them, never waited for, their answers thrown away.
 
-use super::binding::{BoundBackend, Cluster};
 use super::connection::Connection;
+use super::destination::{BoundBackend, Cluster};
 use super::request::{AttemptLimits, attempt};
 use crate::http::{Body, BodyCopy, Interim, Login, Uncopied, Upgrade};
 use crate::metrics::Metrics;

@@ -1,8 +1,8 @@
 //! Opaque bytes out: to an endpoint of the service, tried on others where one cannot be reached.
 
-use super::binding::{BoundBackend, Cluster, Tried, choose};
+use super::destination::{BoundBackend, Cluster, Tried, choose};
 use super::target::{OpaqueError, Target};
-use super::{Outbound, binding::Bound};
+use super::{Outbound, destination::Bound};
 use crate::balance::{Lease, Outcome, Permit};
 use crate::detect::FirstLine;
 use crate::http::TunnelError;

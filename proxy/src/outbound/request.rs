@@ -1,7 +1,7 @@
 //! One request out: cleaned, routed, balanced, sent, tried again where that may help, its answer cleaned.
 
-use super::binding::{Bound, BoundBackend, Cluster, Tried};
 use super::connection::Connection;
+use super::destination::{Bound, BoundBackend, Cluster, Tried};
 use super::mirror::{self, Mirror};
 use super::target::Target;
 use crate::balance::{EndpointState, Lease, Outcome, Permit};

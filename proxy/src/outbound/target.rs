@@ -7,7 +7,7 @@ use crate::shared::Shared;
 use crate::snapshot::{Endpoint, MeshForm};
 use crate::tcp::Stream;
 use crate::tls::Form;
-use crate::wire::{DialError, Peer, Secured};
+use crate::transport::{DialError, Peer, Secured};
 use http::{HeaderValue, Request, Response};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -39,7 +39,7 @@ async fn server_first_on_an_undeclared_port_costs_a_moment_once() {
     half_close(&pair).await;
     let learnt = started.elapsed();
     println!("time of a server-first exchange once learnt: {learnt:?}");
-    assert!(learnt < crate::opening::HEAD_START * 100, "{learnt:?}");
+    assert!(learnt < crate::detect_io::HEAD_START * 100, "{learnt:?}");
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! A client sidecar of the first release, which offers only `maille/1`.
 #![allow(clippy::unwrap_used)]
 
-use super::foreign::connect;
 use super::idle::next_head;
+use super::interop::connect;
 use crate::snapshot::Protocol;
 use crate::testing::apps;
 use crate::testing::pair::{Pair, SERVER};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::foreign::connect;
+use super::interop::connect;
 
 /// Says back what it hears.
 fn echo() -> SocketAddr {

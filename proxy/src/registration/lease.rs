@@ -1,9 +1,9 @@
 //! The task that registers, renews and withdraws.
 
+use super::advertise::{follow, outward};
 use super::instance;
-use super::place::{follow, outward};
 use crate::config::{Config, HostPort};
-use crate::controllers::{Backoff, ConnectError, Controllers, connect};
+use crate::control_plane::{Backoff, ConnectError, Controllers, connect};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use crate::net;

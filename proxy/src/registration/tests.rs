@@ -3,7 +3,7 @@
 
 use super::{Registration, Settings, Standing, start};
 use crate::config::Config;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::fakes::{Authority, Caller, Controller, eventually, serve, spiffe};
 use crate::health::{Health, PortHealth};
 use crate::identity::{self, Stored};

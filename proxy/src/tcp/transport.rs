@@ -1,7 +1,7 @@
 //! The transports that carry one connection of an application.
 
 use crate::tls::Socket;
-use crate::wire::Tunnel;
+use crate::transport::Tunnel;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};

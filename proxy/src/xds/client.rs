@@ -1,14 +1,14 @@
 //! The task that keeps a stream to one of the controllers and publishes what it tells.
 
-use super::directory::{Status, Xds};
+use super::deferred_ack::Owed;
 use super::disk::Disk;
-use super::own::Owed;
-use super::saving::{SAVE_DELAY, SAVE_INDEX_DELAY, Saving};
+use super::persist::{SAVE_DELAY, SAVE_INDEX_DELAY, Saving};
+use super::resolver::{Status, Xds};
 use super::state::State;
 use super::stream::{End, SILENCE_LIMIT, heard, open, send};
 use super::workload::Workload;
 use crate::config::HostPort;
-use crate::controllers::{Backoff, Controllers, connect};
+use crate::control_plane::{Backoff, Controllers, connect};
 use crate::identity::{Credentials, Identity, now};
 use crate::snapshot::{Directory, Snapshot};
 use crate::supervise::Tasks;

@@ -1,7 +1,7 @@
 //! A stream to a controller: opened, heard and spoken to within limits.
 
 use super::state::Behind;
-use crate::controllers::ConnectError;
+use crate::control_plane::ConnectError;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};

@@ -6,9 +6,9 @@ mod messages;
 pub(crate) use messages::*;
 
 use super::client::ANSWER_LIMIT;
-use super::saving::SAVE_DELAY;
+use super::persist::SAVE_DELAY;
 use super::{Answer, Settings, Workload, Xds, start};
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::fakes::{Authority, Controller, TRUST_DOMAIN, eventually, front, front_on, spiffe};
 use crate::identity::{self, Identity, Stored};
 use crate::snapshot::{Directory, Resolution, Snapshot};

@@ -3,7 +3,7 @@
 
 mod cluster;
 mod endpoints;
-mod foreign;
+mod unsupported;
 mod inbound;
 mod listener;
 mod route;

@@ -1,7 +1,7 @@
 //! What is passed on to a controller, and what is said where there is none.
 
 use super::World;
-use crate::agent::question::PATIENCE;
+use crate::agent::failover::PATIENCE;
 use crate::agent::relay::CALLS;
 use crate::fakes::{Authority, Caller, Controller, eventually, front, front_on, serve, spiffe};
 use crate::registration::Standing;

@@ -5,8 +5,8 @@
 use super::connection::{Connection, ReadError};
 use super::incoming::Incoming;
 use super::outgoing::{self, Outgoing, WriteError};
-use crate::http::application::CheckIn;
 use crate::http::body::Body;
+use crate::http::client::CheckIn;
 use crate::http::failure::Failure;
 use crate::http::interim::Interim;
 use crate::http::mesh::FromHttp2;
@@ -168,7 +168,7 @@ fn prepare(request: &mut request::Parts, is_empty: bool, upgrade: Option<&Upgrad
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::ClientPings;
+    use crate::transport::ClientPings;
 
     #[test]
     fn an_empty_http2_post_gets_a_content_length() {

@@ -1,8 +1,8 @@
 //! The body of a message that is received over HTTP/1.
 
 use super::connection::{Connection, Progress, ReadError};
-use crate::http::application::CheckIn;
 use crate::http::body::Body;
+use crate::http::client::CheckIn;
 use crate::http::headers::forget_hops;
 use crate::http1::{Decoded, Framing};
 use bytes::Bytes;

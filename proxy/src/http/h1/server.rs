@@ -8,11 +8,11 @@ use super::response::{Exchange, Reuse, finish, reject, respond, switch_protocols
 use crate::config::HttpLimits;
 use crate::drain::Work;
 use crate::http::body::Body;
+use crate::http::connection_auth::Login;
 use crate::http::failure::Failure;
 use crate::http::handler::Handler;
 use crate::http::interim::{Interim, Next, expects_continue};
 use crate::http::large_heads::HeadReservation;
-use crate::http::login::Login;
 use crate::http::upgrade::Upgrade;
 use crate::http1::{Framing, Head, SectionReader, has_token, parse_request};
 use crate::tcp::Stream;

@@ -5,13 +5,13 @@ use std::time::Duration;
 use tracing::warn;
 use xds_api::join_token::JoinToken;
 
+use super::super::bootstrap::Joining;
 use super::super::credentials::Credentials;
 use super::super::issue::{self, IssueError, JoinFailure, Wanted};
-use super::super::joining::Joining;
 use super::super::key::PrivateKey;
-use super::super::wanted::wanted;
+use super::super::requested_id::wanted;
 use super::{IdentityError, JOIN_PAUSE, Keeper, RENEW_PAUSE};
-use crate::controllers::Backoff;
+use crate::control_plane::Backoff;
 
 /// How often one of several workloads that has no way to a certificate looks for another join token: a person waits for it.
 const LOOK_PAUSE: Duration = Duration::from_secs(2);

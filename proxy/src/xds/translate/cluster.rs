@@ -1,10 +1,10 @@
 //! How one port of a service is reached.
 
-use super::foreign;
 use super::strict::{
     Invalid, Within, check_ads, check_name, decode, duration, invalid, metadata, not_empty,
     optional_duration, port, present,
 };
+use super::unsupported;
 use crate::snapshot::{Balancing, Cluster, HashKey, Limits, Outlier, RetryBudget};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const EJECTED_PERCENT: u32 = 10;
 
 pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Invalid> {
     let cluster: envoy::Cluster = decode(body)?;
-    foreign::check(&cluster)?;
+    unsupported::check(&cluster)?;
     check_name("name", &cluster.name, name)?;
     check_discovery(&cluster, name)?;
     let destination: v1::Destination = metadata(cluster.metadata)?;
@@ -102,7 +102,7 @@ fn number(value: Option<&UInt32Value>) -> Option<u32> {
 }
 
 fn outlier(told: &envoy::OutlierDetection) -> Result<Outlier, Invalid> {
-    foreign::check(told)?;
+    unsupported::check(told)?;
     let time = |field, value: Option<&_>, default| {
         optional_duration(field, value).map(|found| found.unwrap_or(default))
     };

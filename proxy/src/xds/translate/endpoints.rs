@@ -1,9 +1,9 @@
 //! Who serves one port of a service.
 
-use super::foreign;
 use super::strict::{
     Invalid, Within, check_name, decode, invalid, metadata, not_empty, port, present,
 };
+use super::unsupported;
 use crate::snapshot::{Endpoint, Endpoints, Health, Locality, MeshAddress, MeshForm};
 use bytes::Bytes;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Endpoints, Inval
     check_name("cluster_name", &assignment.cluster_name, name)?;
     let mut endpoints = Vec::new();
     for (index, group) in assignment.endpoints.into_iter().enumerate() {
-        foreign::check(&group).within_item("endpoints", index)?;
+        unsupported::check(&group).within_item("endpoints", index)?;
         let locality = locality(group.locality.unwrap_or_default());
         let priority = group.priority;
         for (inner, one) in group.lb_endpoints.into_iter().enumerate() {
@@ -45,7 +45,7 @@ fn locality(told: core::Locality) -> Locality {
 
 fn endpoint(one: LbEndpoint, locality: &Locality, priority: u32) -> Result<Endpoint, Invalid> {
     let HostIdentifier::Endpoint(host) = present("endpoint", one.host_identifier)?;
-    foreign::check(&host).within("endpoint")?;
+    unsupported::check(&host).within("endpoint")?;
     let address = socket_address(host.address).within("endpoint.address")?;
     let health = match HealthStatus::try_from(one.health_status) {
         Ok(HealthStatus::Healthy) => Health::Healthy,

@@ -1,10 +1,10 @@
 //! Listeners `out/…` and `host/…`.
 
-use super::foreign;
 use super::strict::{
     Invalid, Within, check_ads, check_name, decode, invalid, metadata, not_empty, port, present,
     unpack,
 };
+use super::unsupported;
 use crate::snapshot::{Backend, Backends, HeaderChanges, Host, Listener, Protocol, Servers};
 use bytes::Bytes;
 use std::net::IpAddr;
@@ -31,7 +31,7 @@ pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, Invalid> {
 /// What DNS answers.
 pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, Invalid> {
     let listener: envoy::Listener = decode(body)?;
-    foreign::check(&listener)?;
+    unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
     check_no_chains(&listener)?;
     let host: v1::Host = metadata(listener.metadata)?;
@@ -65,7 +65,7 @@ pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), Invalid>
 /// One port of a service, as a client calls it.
 pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid> {
     let listener: envoy::Listener = decode(body)?;
-    foreign::check(&listener)?;
+    unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
     let outbound: v1::Outbound = metadata(listener.metadata)?;
     not_empty("namespace", &outbound.namespace)?;
@@ -111,7 +111,7 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Invalid
 /// Servers by their names.
 fn servers(mut chain: envoy::FilterChain) -> Result<Servers, Invalid> {
     let condition = chain.filter_chain_match.take().unwrap_or_default();
-    foreign::check(&condition).within("filter_chain_match")?;
+    unsupported::check(&condition).within("filter_chain_match")?;
     if condition.server_names.is_empty() {
         return invalid("filter_chain_match.server_names", "is empty");
     }
@@ -140,7 +140,7 @@ fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), 
 }
 
 fn only_filter(chain: envoy::FilterChain) -> Result<xds_api::google::protobuf::Any, Invalid> {
-    foreign::check(&chain)?;
+    unsupported::check(&chain)?;
     let mut filters = chain.filters.into_iter();
     let (Some(filter), None) = (filters.next(), filters.next()) else {
         return invalid("filters", "must have exactly one entry");
@@ -156,7 +156,7 @@ fn only_filter(chain: envoy::FilterChain) -> Result<xds_api::google::protobuf::A
 fn routes_of(chain: envoy::FilterChain) -> Result<Arc<str>, Invalid> {
     let filter = only_filter(chain)?;
     let manager: http::HttpConnectionManager = unpack(filter).within("filters[0].typed_config")?;
-    foreign::check(&manager).within("filters[0].typed_config")?;
+    unsupported::check(&manager).within("filters[0].typed_config")?;
     let specifier = present("route_specifier", manager.route_specifier)?;
     let http::http_connection_manager::RouteSpecifier::Rds(rds) = specifier else {
         return invalid("route_config", "inline routes are not supported; use `rds`");

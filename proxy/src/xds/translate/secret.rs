@@ -1,7 +1,7 @@
 //! Trust roots, and whom to refuse all the same.
 
-use super::foreign;
 use super::strict::{Invalid, METADATA, Within, check_name, decode, invalid, present, unpack};
+use super::unsupported;
 use crate::snapshot::{Revoked, Roots};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
@@ -25,7 +25,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Invalid> 
             "private keys are not accepted from the control plane",
         );
     };
-    foreign::check(&context).within("validation_context")?;
+    unsupported::check(&context).within("validation_context")?;
     let revoked = context.custom_validator_config.map(revoked).transpose();
     let revoked = revoked.within("validation_context.custom_validator_config")?;
     let field = "validation_context.trusted_ca.inline_bytes";

@@ -1,10 +1,10 @@
 //! What a route does.
 
-use super::super::foreign;
 use super::super::listener::check_weights;
 use super::super::strict::{
     Invalid, Within, duration, invalid, not_empty, optional_duration, present, regex,
 };
+use super::super::unsupported;
 use super::{header_changes, header_value};
 use crate::snapshot::{
     Backend, Backends, DirectResponse, Forward, Mirror, PathRewrite, Redirect, RedirectPath,
@@ -28,7 +28,7 @@ use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 const BACKOFF: Duration = Duration::from_millis(25);
 
 pub(super) fn forward(told: envoy::RouteAction) -> Result<Forward, Invalid> {
-    foreign::check(&told)?;
+    unsupported::check(&told)?;
     let rewrite = match (told.prefix_rewrite.as_str(), told.regex_rewrite) {
         ("", None) => None,
         (prefix, None) => Some(PathRewrite::Prefix(prefix.into())),
@@ -92,7 +92,7 @@ fn backend(told: ClusterWeight) -> Result<Backend, Invalid> {
 
 fn mirror(told: RequestMirrorPolicy) -> Result<Mirror, Invalid> {
     const ALL: u32 = 1_000_000;
-    foreign::check(&told)?;
+    unsupported::check(&told)?;
     not_empty("cluster", &told.cluster)?;
     let part = told.runtime_fraction.map(|part| {
         let part = present("default_value", part.default_value)?;
@@ -144,7 +144,7 @@ fn substitution(told: &str) -> Result<String, Invalid> {
 }
 
 fn retry(told: envoy::RetryPolicy) -> Result<RetryPolicy, Invalid> {
-    foreign::check(&told)?;
+    unsupported::check(&told)?;
     let per_try = told.per_try_timeout.as_ref();
     let per_try = per_try
         .map(|limit| duration("per_try_timeout", limit))

@@ -1,7 +1,7 @@
 //! What a route looks at.
 
-use super::super::foreign;
 use super::super::strict::{Invalid, Within, invalid, not_empty, present, whole_regex};
+use super::super::unsupported;
 use super::header_name;
 use crate::snapshot::{HeaderMatch, HeaderTest, PathMatch, QueryMatch, RouteMatch, TextTest};
 use xds_api::envoy::config::route::v3 as envoy;
@@ -55,7 +55,7 @@ fn path(told: PathSpecifier) -> Result<PathMatch, Invalid> {
 }
 
 pub(super) fn text(told: StringMatcher) -> Result<TextTest, Invalid> {
-    foreign::check(&told)?;
+    unsupported::check(&told)?;
     Ok(match present("match_pattern", told.match_pattern)? {
         MatchPattern::Exact(exact) => TextTest::Exact(exact.into()),
         MatchPattern::SafeRegex(regex) => {

@@ -1,7 +1,7 @@
 //! Who calls, on a host with several workloads: the kernel says which user has opened a connection, and a user's connections
 //! belong to one workload. One for the whole process.
 
-use super::claims::Claims;
+use super::uid_map::Claims;
 use crate::metrics::{Direction, Metrics};
 use crate::net::{Owner, Owners};
 use crate::telemetry::Pace;

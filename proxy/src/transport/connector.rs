@@ -1,7 +1,7 @@
 //! The way to a meshed endpoint: TCP to its mesh port, then mutual TLS in one form, the endpoint's identity demanded.
 
 use super::connection::Server;
-use super::peer::DialError;
+use super::pool::DialError;
 use crate::metrics::Metrics;
 use crate::net;
 use crate::snapshot::MeshAddress;

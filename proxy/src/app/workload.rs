@@ -3,7 +3,7 @@
 use super::join::{join, join_among_others};
 use crate::admin;
 use crate::config::Config;
-use crate::controllers::Controllers;
+use crate::control_plane::Controllers;
 use crate::identity::{self, Identity, Joining};
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};

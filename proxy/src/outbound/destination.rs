@@ -3,7 +3,7 @@
 use super::mirror::{Mirror, UNDER_WAY};
 use super::target::Target;
 use crate::balance::{Balancer, EndpointState};
-use crate::detect::hello::{Asked, asked};
+use crate::detect::sni::{Asked, asked};
 use crate::http::Login;
 use crate::metrics::{ClusterLoad, Direction, RequestLabels, RequestMetrics};
 use crate::shared::Shared;

@@ -1,7 +1,7 @@
 //! Where a workload is whose configuration does not say: at the address from which its host calls a controller.
 
 use crate::config::HostPort;
-use crate::controllers::looked_up;
+use crate::control_plane::looked_up;
 use crate::net;
 use std::iter;
 use std::net::IpAddr;

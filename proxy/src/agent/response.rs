@@ -1,7 +1,7 @@
 //! An answer on its way back. Where its controller goes away before it has said anything, another one is asked. Later it ends with
 //! a gRPC status that says so, so that the client opens its stream again and comes to another controller.
 
-use super::question::{Answer, Question};
+use super::failover::{Answer, Question};
 use super::upstream::Connection;
 use ::http::{HeaderMap, Response};
 use bytes::Bytes;

@@ -1,10 +1,10 @@
 //! A call until a controller has answered it. Where one has no answer another is asked the same: a gRPC library lets its
 //! program's calls fail when a stream ends before its first response.
 
-use super::said::{Said, Telling};
+use super::replay::{Said, Telling};
 use super::upstream::{Connection, PAUSE, Upstream};
 use crate::config::HostPort;
-use crate::controllers::Backoff;
+use crate::control_plane::Backoff;
 use crate::identity::Identity;
 use crate::telemetry::describe;
 use ::http::request::Parts;

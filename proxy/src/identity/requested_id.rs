@@ -1,8 +1,8 @@
 //! Whose certificate is asked for, and whether the configuration allows it.
 
+use super::bootstrap::Joining;
 use super::credentials::Credentials;
 use super::issue::Wanted;
-use super::joining::Joining;
 use super::renewal::{IdentityError, Settings};
 use xds_api::join_token::JoinToken;
 

@@ -6,7 +6,7 @@ use super::request::{Caller, ToPort};
 use crate::metrics::Direction;
 use crate::tcp::Stream;
 use crate::tls::Form;
-use crate::wire;
+use crate::transport;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) async fn serve(caller: Arc<Caller>, stream: Stream, form: Form, port:
     match form {
         Form::Http1 => shared.serve_http1(stream, caller.lapses(), handler).await,
         Form::Http2 | Form::Native => {
-            let client = wire::Client::Workload;
+            let client = transport::Client::Workload;
             let serving = shared.serve_http2(stream, client, caller.lapses(), handler);
             serving.await;
         }

@@ -1,6 +1,6 @@
 //! How the rest of the proxy asks: what holds now, what a name leads to, and how the control plane is.
 
-use super::names::{Asked, Names};
+use super::subscriptions::{Asked, Names};
 use crate::snapshot::{
     Directory, Host, InUse, Resolution, ResolveFuture, SettleFuture, Snapshot, Upstreams,
 };

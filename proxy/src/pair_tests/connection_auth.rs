@@ -1,8 +1,8 @@
 //! Applications that log a connection in, not each request (NTLM, Negotiate): it stays its client's.
 #![allow(clippy::unwrap_used)]
 
-use super::foreign;
 use super::idle::next_head;
+use super::interop;
 use crate::snapshot::{Backends, Balancing, Cluster, Endpoint, Endpoints, Protocol, RouteAction};
 use crate::testing::apps::{self, LIMIT};
 use crate::testing::pair::{Pair, SERVICE, endpoint, forward, route};
@@ -116,7 +116,7 @@ async fn a_login_outside_the_mesh_is_its_clients_alone() {
 async fn an_envoys_clients_share_a_connection_and_no_login() {
     let application = application();
     let pair = Pair::new(application, Protocol::Http1).await;
-    let mut envoy = foreign::call(&pair, Form::Http1, application.port()).await;
+    let mut envoy = interop::call(&pair, Form::Http1, application.port()).await;
     assert_eq!(ask(&mut envoy, "hello").await, "prove it");
     assert_eq!(ask(&mut envoy, "ann").await, "nobody");
 }

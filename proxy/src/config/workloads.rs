@@ -1,7 +1,7 @@
 //! A file comes to one workload's configuration, or to one for each of several that share the host's sidecar.
 
+use super::errors::Problems;
 use super::fields::Fields;
-use super::problems::Problems;
 use super::{Agent, Config, HostPort, InvalidConfig, JoinToken, Own, Problem, Workload, yaml};
 use serde::Serialize;
 use std::collections::BTreeMap;

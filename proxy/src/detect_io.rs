@@ -5,7 +5,7 @@
 //! tentatively and forwards those bytes. If the server then sends first, the connection is opaque.
 //! If the client turns out to speak HTTP, the tentative connection is dropped.
 
-use crate::detect::hello::{Asked, asked};
+use crate::detect::sni::{Asked, asked};
 use crate::detect::{Detected, detect, may_forward, unfinished};
 use crate::drain::Drain;
 use crate::tcp::Stream;

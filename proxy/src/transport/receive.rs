@@ -1,6 +1,6 @@
 //! The receiving half of a stream as an HTTP body: what is taken gives the sender its window back.
 
-use super::unread::Unread;
+use super::flow_control::Unread;
 use bytes::Bytes;
 use h2::RecvStream;
 use http_body::{Body, Frame, SizeHint};
@@ -98,7 +98,7 @@ mod tests {
     use crate::drain::Drain;
     use crate::supervise;
     use crate::testing::apps::{LIMIT, eventually};
-    use crate::wire::{Client, Connection, Server, serve};
+    use crate::transport::{Client, Connection, Server, serve};
     use http::{Request, Response};
 
     #[tokio::test]

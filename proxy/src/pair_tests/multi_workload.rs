@@ -12,7 +12,7 @@ use crate::testing::Authority;
 use crate::testing::apps::{LIMIT, mirror};
 use crate::testing::pair::{Proxy, listener, served};
 use crate::tls::{self, Form, Mesh, Socket, TlsError};
-use crate::wire;
+use crate::transport;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode};
 use std::collections::HashMap;
@@ -95,12 +95,12 @@ async fn ask(tls: TlsStream<Socket>, method: Method, port: u16) -> StatusCode {
     if method == Method::CONNECT {
         *request.uri_mut() = "maille".parse().unwrap();
         let tcp = HeaderValue::from_static("tcp");
-        request.headers_mut().insert(wire::FORM, tcp);
+        request.headers_mut().insert(transport::FORM, tcp);
     } else {
         *request.uri_mut() = "http://any/".parse().unwrap();
     }
     *request.method_mut() = method;
-    request.headers_mut().insert(wire::PORT, port.into());
+    request.headers_mut().insert(transport::PORT, port.into());
     std::future::poll_fn(|context| send.poll_ready(context))
         .await
         .unwrap();

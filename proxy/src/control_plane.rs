@@ -3,7 +3,7 @@
 mod backoff;
 mod connect;
 mod resolve;
-mod told;
+mod discovered;
 
 pub use backoff::Backoff;
 pub use connect::{ConnectError, DialError, connect, dial};
@@ -11,14 +11,14 @@ pub(crate) use connect::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_LIMIT};
 pub(crate) use resolve::looked_up;
 
 use crate::config::HostPort;
-use crate::resolvers::Resolvers;
+use crate::dns_upstream::Resolvers;
+use discovered::Told;
 use futures_util::future::join_all;
 use rand::seq::SliceRandom;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use told::Told;
 
 /// Every controller, asked in an order that each process draws for itself, so that clients spread.
 #[derive(Debug, Clone)]

@@ -1,7 +1,7 @@
 //! A name may stand for several controllers: then each of its addresses is one.
 
 use crate::config::HostPort;
-use crate::resolvers::Resolvers;
+use crate::dns_upstream::Resolvers;
 use futures_util::future::join_all;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};

@@ -2,10 +2,10 @@
 //! Envoy or a gRPC application behind mutual TLS.
 
 use super::body::Body;
+use super::connection_auth::Login;
 use super::exchange::{exchange, unreachable};
 use super::failure::{Failure, Unserved};
 use super::h1::{self, Connection};
-use super::login::Login;
 use super::pool::{Pool, Pooled};
 use super::tunnel::tunnel;
 use super::upgrade::Upgrade;
@@ -15,7 +15,7 @@ use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::Mesh;
-use crate::wire::{Peer, Secured};
+use crate::transport::{Peer, Secured};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response, Version};
 use std::sync::Arc;

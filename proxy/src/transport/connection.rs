@@ -1,10 +1,10 @@
 //! The client side of one HTTP/2 connection.
 
 use super::driver::Driver;
+use super::flow_control::{Following, Unread};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::Activity;
 use super::receive::Receive;
-use super::unread::{Following, Unread};
 use super::{
     CONNECTION_WINDOW, FRAME, IDLE, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW, STREAMS,
     max_header_list_size,

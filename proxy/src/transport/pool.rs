@@ -1,7 +1,7 @@
 //! One address that speaks HTTP/2: its connections, opened as they are needed and shared by all streams.
 
 use super::connection::{Connection, Server, StreamLease};
-use super::secured::Secured;
+use super::connector::Secured;
 use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;

@@ -1,9 +1,9 @@
 //! The accepting side of one HTTP/2 connection. Its streams are served inside its own task: what they write in one turn
 //! leaves in one flush, and they end with the connection.
 
+use super::flow_control::{Following, Unread};
 use super::keepalive::ClientPings;
 use super::receive::Receive;
-use super::unread::{Following, Unread};
 use super::{
     CONNECTION_WINDOW, FRAME, GIVEN_UP, PEER_STREAMS, SEND_BUFFER, SMALL_FRAMES, STREAM_WINDOW,
     STREAMS, max_header_list_size,

@@ -1,8 +1,8 @@
 //! Exchanges that share one connection between two proxies: what becomes of one is nothing to the others.
 #![allow(clippy::unwrap_used)]
 
-use super::foreign::connect;
 use super::http2::client;
+use super::interop::connect;
 use crate::snapshot::Protocol;
 use crate::testing::apps::{self, LIMIT, ask, get};
 use crate::testing::frames::{

@@ -2,7 +2,7 @@
 
 use super::workload::Workload;
 use crate::config::HostPort;
-use crate::controllers::{Backoff, ConnectError, Controllers, connect};
+use crate::control_plane::{Backoff, ConnectError, Controllers, connect};
 use crate::identity::{Credentials, Identity};
 use crate::metrics::{ClusterCounts, Counts, Loads};
 use crate::snapshot::{Locality, Snapshot};

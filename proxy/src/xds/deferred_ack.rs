@@ -1,6 +1,6 @@
 //! When the workload's own listener is answered: once the explicit listeners that it tells are open, for whoever told them may call at once.
 
-use super::directory::Xds;
+use super::resolver::Xds;
 use crate::snapshot::Directory;
 use std::future::pending;
 use std::time::Duration;

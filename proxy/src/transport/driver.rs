@@ -1,8 +1,8 @@
 //! The task that drives the client side of an HTTP/2 connection and checks its liveness.
 
 use super::connection::{Connection, Server};
+use super::flow_control::Following;
 use super::liveness::{Action, Liveness, TICK};
-use super::unread::Following;
 use crate::tls::Revision;
 use bytes::Bytes;
 use h2::{Ping, PingPong};
