@@ -4,7 +4,7 @@ pub mod dev;
 mod duration;
 pub mod envoy;
 pub mod grpc;
-pub mod habits;
+pub mod foreign_commands;
 pub mod inject;
 pub mod install;
 pub mod line;

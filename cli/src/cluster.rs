@@ -3,7 +3,7 @@
 mod connect;
 mod credentials;
 mod failover;
-mod person;
+mod user_certificate;
 mod pods;
 
 use std::path::{Path, PathBuf};

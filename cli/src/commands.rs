@@ -17,7 +17,7 @@ mod install;
 mod man;
 mod manifests;
 mod members;
-mod nearest;
+mod suggest;
 mod outcome;
 mod pod;
 mod proxies;
@@ -30,7 +30,7 @@ mod staged;
 mod stat;
 mod status;
 mod token;
-mod told;
+mod proxy_config;
 mod version;
 mod wait;
 
@@ -97,7 +97,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Token(args) => token::run(args, &open().await?, printer).await,
         Command::Ca(args) => ca::run(args, &open().await?, printer).await,
         Command::Proxies(args) => match &args.config {
-            Some(node) => told::run(node, &open().await?, printer).await,
+            Some(node) => proxy_config::run(node, &open().await?, printer).await,
             None => proxies::run(args, &open().await?, printer).await,
         },
         Command::Proxy(args) => proxy::run(args, kubernetes, printer).await,

@@ -10,7 +10,7 @@ pub mod janitor;
 mod layout;
 mod mesh;
 mod namespaces;
-mod picture;
+mod tui;
 mod process;
 mod run_directory;
 mod sidecars;
@@ -67,7 +67,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     // Whoever has Envoys has gRPC programs too, so that every pair of kinds is there.
     let python = envoy
         .as_ref()
-        .map(|_| sidecars::program::python(args.grpc.as_deref()))
+        .map(|_| sidecars::proxyless::python(args.grpc.as_deref()))
         .transpose()?;
     let layout = if namespaces {
         Layout::Namespaces
@@ -111,7 +111,7 @@ async fn drive(
         return check::run(args, &mut mesh, printer).await;
     }
     let limit = args.seconds.map(|limit| Duration::from_secs(limit.into()));
-    picture::show(&mut mesh, limit).await
+    tui::show(&mut mesh, limit).await
 }
 
 /// Waits for Ctrl-C or SIGTERM. They end the demo, which is what it is ended by; they interrupt the checks.

@@ -5,7 +5,7 @@
 
 pub mod failure;
 pub mod printer;
-pub mod readable;
+pub mod proto_yaml;
 
 pub mod args;
 pub mod template;
@@ -15,8 +15,8 @@ pub mod inject;
 pub mod kubernetes;
 
 pub mod cluster;
-pub mod http_get;
-pub mod sibling;
+pub mod http_client;
+pub mod binaries;
 
 pub mod plugin;
 

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use crate::{
     args::{Args, Backend, Ipv6, Variant},
     check::{self, Difference},
-    failure::{EXIT_DIFFERS, EXIT_DONE, Failure},
+    error::{EXIT_DIFFERS, EXIT_DONE, Failure},
     firewall::Firewalls,
     nftables::Ruleset,
     plan::{Family, Plan, Settings, plan},

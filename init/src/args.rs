@@ -6,7 +6,7 @@ use clap::{ArgAction, Parser, Subcommand, ValueEnum};
 use ipnet::IpNet;
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     plan::{DNS_PORT, Dns, Mode, Owner, PortRange, ProxyPorts, Settings},
 };
 

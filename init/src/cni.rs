@@ -4,14 +4,14 @@
 
 mod conflist;
 mod namespace;
-pub mod node;
+pub mod installer;
 mod request;
 
 use std::io::Read;
 
 use crate::{
     apply::{self, Outcome},
-    failure::{EXIT_REFUSED, Failure},
+    error::{EXIT_REFUSED, Failure},
     firewall::Firewalls,
     plan::Family,
     system,

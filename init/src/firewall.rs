@@ -10,7 +10,7 @@ mod iptables;
 use crate::{
     args::{Backend, Variant},
     check::Difference,
-    failure::Failure,
+    error::Failure,
     plan::{Family, Plan},
 };
 use backend::Firewall;

@@ -4,7 +4,7 @@
 //! Modules, leaves first; each uses only those above it. Absent: the mesh, xDS, the API server. Nothing stays running but what watches
 //! over a node's plugin (`cni::node`), and what waits for a proxy until that is ready (`ready`).
 
-pub mod failure;
+pub mod error;
 
 pub mod plan;
 

@@ -15,7 +15,7 @@ use maille_init::{
     apply,
     args::{Command, CommandLine},
     cni,
-    failure::Failure,
+    error::Failure,
     ready,
 };
 
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
     let line = CommandLine::parse();
     let tell = |text: &str| say(io::stderr(), format!("maille-init: {text}\n"));
     let done = match &line.command {
-        Some(Command::Cni(node)) => cni::node::run(node, tell),
+        Some(Command::Cni(node)) => cni::installer::run(node, tell),
         Some(Command::Man { directory }) => write_man_pages(directory),
         None => apply::run(&line.args),
     };

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::{
     check::Difference,
-    failure::Failure,
+    error::Failure,
     plan::{Family, Plan, PolicyRule, PortRange},
     system::{self, ROUTE_PROTOCOL, Route},
 };

@@ -11,7 +11,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{failure::Failure, plan::Family};
+use crate::{error::Failure, plan::Family};
 
 /// Marks Maille's routes and policy rules. Protocol numbers above 4 are free (ip-route(8)).
 pub(crate) const ROUTE_PROTOCOL: &str = "74";

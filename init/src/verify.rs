@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    failure::Failure,
+    error::Failure,
     plan::{Family, Settings},
 };
 

@@ -8,7 +8,7 @@ use xds_api::join_token::JoinToken;
 
 use super::settings::Settings;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::http_get::exchange;
+use crate::http_client::exchange;
 
 /// Between two questions to an agent that has no certificate yet.
 const PAUSE: Duration = Duration::from_millis(50);

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
+use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::sibling;
 
 /// The resolved configuration, as far as it concerns what stands beside an agent.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Settings {
     /// It cannot be used, or is for another kind.
     pub async fn load(config: &Path, kind: Kind) -> Outcome<Settings> {
         let doing = || format!("cannot load {}", config.display());
-        let checked = Command::new(sibling::binary("maille-proxy")?)
+        let checked = Command::new(binaries::binary("maille-proxy")?)
             .args(["check-config", "--config"])
             .arg(config)
             .stdin(Stdio::null())

@@ -7,7 +7,7 @@ use clap::{ArgMatches, FromArgMatches};
 use xds_api::duration;
 
 use super::operate::SnapshotAction;
-use super::{Arguments, Command, habits};
+use super::{Arguments, Command, foreign_commands};
 use crate::printer::{Format, say};
 
 /// Parses the words of a command line, the first of which is the program.
@@ -20,7 +20,7 @@ pub fn parse(
 ) -> Result<Arguments, clap::Error> {
     let mut parser = definition.clone();
     let matches = parser.try_get_matches_from_mut(attach_wait_timeout(words));
-    let matches = matches.map_err(habits::explained)?;
+    let matches = matches.map_err(foreign_commands::explained)?;
     let mut arguments = Arguments::from_arg_matches(&matches)?;
     let ignores_namespace =
         arguments.global.namespace.is_some() && !takes_namespace(definition, &matches);

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use super::{Credentials, Endpoint, person};
+use super::{Credentials, Endpoint, user_certificate};
 use crate::args::ClusterReach;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
@@ -43,7 +43,7 @@ pub(super) async fn endpoints(reach: &ClusterReach, named: &[String]) -> Outcome
 
 /// The user's own. Where there are none, whoever may read the Secret goes on with what is there.
 async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentials> {
-    let failure = match person::certified(kubernetes).await {
+    let failure = match user_certificate::certified(kubernetes).await {
         Ok(credentials) => return Ok(credentials),
         Err(failure) => failure,
     };

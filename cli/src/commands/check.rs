@@ -4,24 +4,24 @@
 
 mod admitted;
 mod balancing;
-mod before;
+mod preflight;
 mod catalog;
 mod control_plane;
 mod controllers;
 mod finding;
 mod gateway_api;
-mod kinds;
+mod crds;
 mod members;
 mod mesh;
 mod network;
 mod nodes;
-mod plain_text;
+mod plaintext;
 mod pods;
 mod proxies;
 mod report;
 mod scrapers;
 mod survey;
-mod trial;
+mod pod_admission;
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ pub(super) async fn run(
     } else {
         args.wait
     };
-    let kinds = kinds::finding(&kubernetes).await;
+    let kinds = crds::finding(&kubernetes).await;
     checks.push(Finding::of(CheckId::KindsCurrent, kinds));
     let routes = gateway_api::finding(&kubernetes, namespace).await;
     checks.push(Finding::of(CheckId::GatewayApi, routes));
@@ -91,7 +91,7 @@ pub(super) async fn run(
             checks.extend(settled(cluster, only, patience).await);
             let trust = control_plane::trust(&kubernetes, namespace, cluster).await;
             checks.push(Finding::of(CheckId::RootsSpread, trust));
-            let taken = plain_text::finding(&kubernetes, cluster).await;
+            let taken = plaintext::finding(&kubernetes, cluster).await;
             checks.push(Finding::of(CheckId::PlainTextTaken, taken));
         }
         Err(failure) => {
@@ -118,7 +118,7 @@ pub(super) async fn run(
 
 /// Checks a Kubernetes cluster before the installation.
 pub(super) async fn before(args: &Check, reach: &ClusterReach, printer: Printer) -> Outcome {
-    let findings = before::findings(reach, args.namespace.as_deref());
+    let findings = preflight::findings(reach, args.namespace.as_deref());
     report::print(aloud("the API server", findings).await?, printer)
 }
 

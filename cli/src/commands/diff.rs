@@ -11,7 +11,7 @@ use crate::args::objects::Diff;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, counted, say};
-use crate::readable;
+use crate::proto_yaml;
 
 use super::manifests;
 use super::proxies::{merge_previews, say_silent};
@@ -144,7 +144,7 @@ fn resource(resource: &api::PreviewedResource) -> Resource {
     let shown = change != Change::SentAgain && !resource.left_out;
     let read = |version: &str, bytes: &[u8]| {
         let there = shown && !version.is_empty();
-        let read = there.then(|| readable::value(&resource.type_url, bytes));
+        let read = there.then(|| proto_yaml::value(&resource.type_url, bytes));
         read.and_then(Result::ok)
     };
     Resource {
@@ -167,7 +167,7 @@ fn resource(resource: &api::PreviewedResource) -> Resource {
 fn difference(resource: &api::PreviewedResource) -> String {
     let text = |version: &str, bytes: &[u8]| match version {
         "" => String::new(),
-        _ => readable::yaml(&resource.type_url, bytes),
+        _ => proto_yaml::yaml(&resource.type_url, bytes),
     };
     let before = text(&resource.before_version, &resource.before);
     let after = text(&resource.after_version, &resource.after);

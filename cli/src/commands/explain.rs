@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};
 
-use super::nearest::nearest;
+use super::suggest::nearest;
 use crate::args::objects::Explain;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};

@@ -9,11 +9,11 @@ use xds_api::generated::maille::v1::Document;
 
 use crate::args::ClusterReach;
 use crate::args::inject::{Inject, Uninject};
+use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::inject::{Done, Wish, change};
 use crate::kubernetes::Kubernetes;
 use crate::printer::{data, say};
-use crate::sibling;
 
 use super::documents;
 use super::pod::INJECTED;
@@ -102,7 +102,7 @@ async fn settings(reach: &ClusterReach) -> Outcome<tempfile::NamedTempFile> {
 
 /// Runs the controller's binary over a text. What it reports goes to the terminal.
 async fn controller(arguments: &[&Path], text: &str) -> Outcome<String> {
-    let binary = sibling::binary("maille-controller")?;
+    let binary = binaries::binary("maille-controller")?;
     let failed =
         |error| Failure::failed(format!("cannot run {}", binary.display())).caused_by(error);
     let mut child = Command::new(&binary)

@@ -1,6 +1,6 @@
 //! `maille install`, `upgrade` and `uninstall`: what `kubectl` takes, from the charts in this binary.
 
-mod leftovers;
+mod prune;
 mod rollback;
 mod volumes;
 
@@ -79,11 +79,11 @@ pub(super) async fn upgrade(args: &Upgrade, reach: &ClusterReach, printer: Print
     if args.part.crds {
         return Ok(());
     }
-    match leftovers::find(&kubernetes, namespace, &manifests).await {
+    match prune::find(&kubernetes, namespace, &manifests).await {
         Ok(left) if left.is_empty() => {}
         Ok(left) => say(&format!(
             "warning: the new values no longer include some installed resources; delete them with:\n    {}",
-            leftovers::removal(&left, reach)
+            prune::removal(&left, reach)
         )),
         // What is printed is whole all the same.
         Err(failure) => say(&format!(
@@ -115,7 +115,7 @@ pub(super) async fn uninstall(args: &Uninstall, reach: &ClusterReach, printer: P
         remaining.push(Manifest::new(roots)?);
     }
     remaining.extend(manifests(&chosen, namespace, part)?);
-    remaining.extend(leftovers::find(&kubernetes, namespace, &remaining).await?);
+    remaining.extend(prune::find(&kubernetes, namespace, &remaining).await?);
     remaining.retain(|manifest| args.purge || manifest.kind() != "Namespace");
     // Webhooks go first: without the controllers they would refuse pods.
     let named = remaining

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::args::ClusterReach;
 use crate::args::operate::{Proxy, ProxyAction};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::http_get::{exchange, exchange_over};
+use crate::http_client::{exchange, exchange_over};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{Printer, data, say};
 

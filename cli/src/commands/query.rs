@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use xds_api::generated::maille::v1 as api;
 
-use super::nearest::nearest;
+use super::suggest::nearest;
 use super::{get, manifests};
 use crate::args::selection::Selection;
 use crate::args::selector::Selector;

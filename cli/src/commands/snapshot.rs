@@ -12,10 +12,10 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::mesh_version::STALE_HEADER;
 
 use crate::args::operate::{Snapshot, SnapshotAction};
+use crate::binaries;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Format, Printer, data, say};
-use crate::sibling;
 
 #[derive(Serialize)]
 struct Saved {
@@ -107,7 +107,7 @@ fn write(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 async fn controller(arguments: &[&Path]) -> Outcome {
-    let binary = sibling::binary("maille-controller")?;
+    let binary = binaries::binary("maille-controller")?;
     let output = Command::new(&binary)
         .args(arguments)
         .stderr(Stdio::inherit())

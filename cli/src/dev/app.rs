@@ -7,7 +7,7 @@ mod connection;
 mod fetch;
 mod greeter;
 mod reply;
-pub mod secure;
+pub mod app_tls;
 mod server;
 pub mod tally;
 mod web;

@@ -7,14 +7,14 @@ mod first_byte;
 mod matrix;
 mod outage;
 mod packets;
-mod programs;
+mod proxyless;
 mod server_hello;
 mod split;
 mod steady;
 mod streams;
 mod strict;
 mod traffic;
-mod wire;
+mod encryption;
 mod writers;
 mod xfcc;
 
@@ -250,7 +250,7 @@ impl Part {
         match self.which {
             Which::Controllers => controllers::run(mesh).await,
             Which::Traffic => traffic::run(args, mesh).await,
-            Which::Wire => wire::run(mesh).await,
+            Which::Wire => encryption::run(mesh).await,
             Which::Split => split::run(args, mesh).await,
             Which::Denied => denied::run(mesh).await,
             Which::Xfcc => xfcc::run(mesh).await,

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
+use crate::binaries;
 use crate::cluster::{Client, Cluster, Endpoint};
 use crate::failure::{Failure, Outcome};
-use crate::sibling;
 
 use super::demo::TRUST_DOMAIN;
 use super::layout::{CONTROLLERS, Layout, Use};
@@ -56,7 +56,7 @@ impl Controllers {
         layout: &Layout,
         launcher: &Launcher,
     ) -> Outcome<Controllers> {
-        let binary = sibling::binary("maille-controller")?;
+        let binary = binaries::binary("maille-controller")?;
         let secrets = run.path().join("secrets");
         let admin = run.path().join("admin");
         let mut arguments = vec![

@@ -1,14 +1,14 @@
 //! What the demo consists of: workloads and services, the same for each kind of sidecar.
 
 mod objects;
-mod programs;
+mod proxyless;
 
 use super::namespaces::Host;
 
 pub(crate) use objects::{
     NO_GUESTS, NO_STRANGERS, PRIVATE, document, objects, settings, upstreams, written,
 };
-pub(crate) use programs::{FRESH_TO_PROGRAMS, Programs, SPLIT, programs};
+pub(crate) use proxyless::{FRESH_TO_PROGRAMS, Programs, SPLIT, programs};
 
 /// The namespace of everything.
 pub(crate) const NAMESPACE: &str = "demo";

@@ -1,7 +1,7 @@
 //! A workload of the demo: its namespace's rules, its sidecar, its application.
 
 pub(super) mod envoy;
-pub(super) mod program;
+pub(super) mod proxyless;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::Family;
+use crate::binaries;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
-use crate::sibling;
 
-use super::app::secure;
+use super::app::app_tls;
 use super::demo::{BANNER_DIRECT, Kind, NAMESPACE, SECURE, TRUST_DOMAIN, Workload};
 use super::layout::{CONTROLLERS, Layout, Use};
 use super::namespaces::HUB;
@@ -25,7 +25,7 @@ use super::process::{App, Launch, Launcher, Process};
 use super::run_directory::RunDirectory;
 
 use envoy::Envoy;
-use program::Program;
+use proxyless::Program;
 
 /// The user that sidecars run as: their traffic is the one that is not redirected.
 const PROXY_UID: u32 = 2740;
@@ -66,10 +66,10 @@ impl Ground {
         launcher: &Launcher,
         (envoy, python): (Option<&Path>, Option<&Path>),
     ) -> Outcome<Ground> {
-        let proxy = reachable(run, &sibling::binary("maille-proxy")?)?;
+        let proxy = reachable(run, &binaries::binary("maille-proxy")?)?;
         let envoy = envoy.map(|envoy| reachable(run, envoy)).transpose()?;
-        let certificate = run.write("application.pem", &secure::certificate()?)?;
-        let init = sibling::binary("maille-init")?;
+        let certificate = run.write("application.pem", &app_tls::certificate()?)?;
+        let init = binaries::binary("maille-init")?;
         Ok(Ground {
             run: run.clone(),
             layout: layout.clone(),

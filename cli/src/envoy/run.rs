@@ -16,10 +16,10 @@ use super::child::{Child, code};
 use crate::agent::account;
 use crate::agent::settings::{Kind, Settings};
 use crate::args::envoy::Run;
+use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::http_get::exchange;
+use crate::http_client::exchange;
 use crate::printer::say;
-use crate::sibling;
 
 /// Between two looks whether something is there, or gone.
 const LOOK: Duration = Duration::from_millis(50);
@@ -128,7 +128,7 @@ struct Agent {
 
 impl Agent {
     fn start(config: &Path, envoy_admin: &str) -> Outcome<Agent> {
-        let program = sibling::binary("maille-proxy")?;
+        let program = binaries::binary("maille-proxy")?;
         let arguments = [
             "agent".into(),
             "--config".into(),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     args::{Args, DnsMode},
-    failure::Failure,
+    error::Failure,
 };
 
 /// The versions of the specification that know chained plugins.

@@ -3,7 +3,7 @@
 use super::iptables::Iptables;
 use crate::{
     check::{self, Difference},
-    failure::Failure,
+    error::Failure,
     nftables::{self, Ruleset},
     plan::{Family, Plan},
     render::{self, Table},

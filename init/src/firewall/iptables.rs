@@ -2,7 +2,7 @@
 
 use std::{env, ffi::OsStr, io::ErrorKind};
 
-use crate::{args::Variant, failure::Failure, plan::Family, render::Table, system::run};
+use crate::{args::Variant, error::Failure, plan::Family, render::Table, system::run};
 
 /// How long to wait for the xtables lock. A container runtime holds it for less than a second.
 const LOCK_WAIT_SECONDS: u32 = 10;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     backend::{Backend, on_each_backend},
-    world::{APP, PROXY, World, check},
+    fixture::{APP, PROXY, World, check},
 };
 
 on_each_backend!(

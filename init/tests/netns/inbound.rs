@@ -2,7 +2,7 @@
 
 use super::{
     backend::{Backend, on_each_backend},
-    world::{APP, World, check},
+    fixture::{APP, World, check},
 };
 
 on_each_backend!(

@@ -11,4 +11,4 @@ mod outbound;
 mod rules;
 mod selection;
 mod source;
-mod world;
+mod fixture;

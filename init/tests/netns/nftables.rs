@@ -1,6 +1,6 @@
 //! `--check` against a native nftables table that was changed by hand.
 
-use super::{backend::Backend, rules::FULL, world::World};
+use super::{backend::Backend, fixture::World, rules::FULL};
 
 #[test]
 fn check_names_each_change_and_a_new_run_repairs_it() {

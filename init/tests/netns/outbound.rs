@@ -2,7 +2,7 @@
 
 use super::{
     backend::{Backend, on_each_backend},
-    world::{APP, PROXY, World, check},
+    fixture::{APP, PROXY, World, check},
 };
 
 on_each_backend!(

@@ -4,7 +4,7 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
 use super::{
     backend::{Backend, on_each_backend},
-    world::{PROXY, World},
+    fixture::{PROXY, World},
 };
 
 on_each_backend!(

@@ -6,8 +6,8 @@ use tempfile::TempDir;
 
 use super::{
     backend::Backend,
+    fixture::{APP, World},
     rules::FULL,
-    world::{APP, World},
 };
 
 /// How iptables-nft fails on a kernel without the xtables modules.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use super::network::{named, selects};
-use super::plain_text::{is_skipped, strict_ports};
+use super::plaintext::{is_skipped, strict_ports};
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;

@@ -12,7 +12,7 @@ use crate::printer::data;
 
 use super::connection::{Call, Connection, Trouble};
 use super::tally::{Answer, Counter};
-use super::{released, secure};
+use super::{app_tls, released};
 
 /// A call without an answer after this long has failed.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ fn call_of(args: &Client) -> Outcome<Call> {
         protocol: args.protocol,
         target: args.target.clone(),
         family: args.family,
-        trust: args.trust.as_deref().map(secure::trust).transpose()?,
+        trust: args.trust.as_deref().map(app_tls::trust).transpose()?,
         path: args.path.clone(),
         headers,
         body: args.body.clone(),

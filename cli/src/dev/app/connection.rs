@@ -20,7 +20,7 @@ use crate::args::dev::{Family, Protocol};
 
 use super::reply::{self, Hello, Reply};
 use super::tally::Answer;
-use super::{banner, greeter, secure, websocket};
+use super::{app_tls, banner, greeter, websocket};
 
 /// What is called and how.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ impl Call {
                     .trust
                     .clone()
                     .ok_or_else(|| failed("no trusted certificate is configured for TLS"))?;
-                http1(secure::connect(trust, stream).await.map_err(failed)?).await
+                http1(app_tls::connect(trust, stream).await.map_err(failed)?).await
             }
             Protocol::Http2 => {
                 let (sender, connection) = hyper::client::conn::http2::handshake(

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::args::dev::Fetch;
 use crate::failure::{Failure, Outcome};
-use crate::http_get::exchange;
+use crate::http_client::exchange;
 use crate::printer::data;
 
 /// Between two attempts.

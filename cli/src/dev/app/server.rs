@@ -16,7 +16,7 @@ use crate::args::dev::Api;
 use crate::failure::Outcome;
 
 use super::reply::{Reply, XFCC};
-use super::{secure, serve, websocket};
+use super::{app_tls, serve, websocket};
 
 /// The largest body taken.
 const BODY_LIMIT: usize = 1 << 20;
@@ -24,7 +24,7 @@ const BODY_LIMIT: usize = 1 << 20;
 pub(super) async fn run(args: &Api) -> Outcome {
     let name = args.server.name.as_str();
     let certificate = args.certificate.as_deref();
-    let acceptor = certificate.map(secure::acceptor).transpose()?;
+    let acceptor = certificate.map(app_tls::acceptor).transpose()?;
     let mut server = args.server.clone();
     server.listen.extend(args.secure);
     serve(&server, async |stream: TcpStream| {

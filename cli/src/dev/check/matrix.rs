@@ -12,11 +12,11 @@ use crate::dev::mesh::{Load, Mesh};
 use crate::failure::Outcome;
 
 use super::denied::denials;
+use super::encryption::{Findings, Flows, Recording, marker, restart};
 use super::failover::{counts, total};
 use super::traffic::{self, Called, FAMILIES, PROTOCOLS, Spoken};
-use super::wire::{Findings, Flows, Recording, marker, restart};
 use super::xfcc::forged_header;
-use super::{Check, programs, split, wanted};
+use super::{Check, proxyless, split, wanted};
 
 /// What the names of all checks here begin with.
 pub(super) const PREFIX: &str = "matrix-";
@@ -40,7 +40,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut Mesh) -> Outcome<Vec<Check>> {
             }
         }
     }
-    checks.extend(programs::run(args, mesh).await?);
+    checks.extend(proxyless::run(args, mesh).await?);
     Ok(checks)
 }
 

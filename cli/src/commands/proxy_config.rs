@@ -12,7 +12,7 @@ use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Printer, Rows, or_dash, say};
-use crate::readable;
+use crate::proto_yaml;
 
 /// By which a controller says how many of its streams did not answer.
 const SILENT: &str = "maille-silent-streams";
@@ -106,7 +106,7 @@ fn resource(stream: usize, one: GenericXdsConfig) -> Resource {
     let error = one.error_state.unwrap_or_default();
     let body = one.xds_config.or(error.failed_configuration);
     let read = body.map(|body| {
-        readable::value(&body.type_url, &body.value)
+        proto_yaml::value(&body.type_url, &body.value)
             .unwrap_or_else(|why| Value::String(format!("cannot decode: {why}")))
     });
     Resource {

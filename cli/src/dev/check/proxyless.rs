@@ -12,9 +12,9 @@ use crate::dev::mesh::{Caller, Load, Mesh};
 use crate::failure::Outcome;
 
 use super::denied::denials;
+use super::encryption::{Findings, Recording, marker, restart};
 use super::failover::counts;
 use super::matrix::{CALLS, CONNECTIONS, DENIED, PREFIX};
-use super::wire::{Findings, Recording, marker, restart};
 use super::xfcc::forged_header;
 use super::{Check, split, until, wanted};
 

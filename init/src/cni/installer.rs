@@ -19,7 +19,7 @@ use rustix::{
 };
 
 use super::conflist::{self, PLUGIN};
-use crate::{apply::Outcome, args::Cni, failure::Failure};
+use crate::{apply::Outcome, args::Cni, error::Failure};
 
 /// What runtimes take for a network's configuration: a list of plugins, or one plugin alone.
 const LIST: &str = "conflist";

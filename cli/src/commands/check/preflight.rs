@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::control_plane::is_ready;
 use super::finding::some;
-use super::{CheckId, Finding, balancing, gateway_api, line, network, pods, trial};
+use super::{CheckId, Finding, balancing, gateway_api, line, network, pod_admission, pods};
 use crate::args::ClusterReach;
 use crate::chart::Manifest;
 use crate::commands::{install, pod};
@@ -68,7 +68,7 @@ pub(super) async fn findings(reach: &ClusterReach, only: Option<&str>) -> Outcom
         Some(only) => only.to_owned(),
         None => Kubernetes::namespace(reach).await?,
     };
-    let trial = trial::finding(&kubernetes, &namespace).await;
+    let trial = pod_admission::finding(&kubernetes, &namespace).await;
     findings.push(or_unknown(CheckId::SidecarsAllowed, trial));
     let openshift = kubernetes.get(OPENSHIFT).await.transpose();
     let openshift = openshift.map(|found| found.map(|_| on_openshift()));
