@@ -2,7 +2,7 @@
 
 mod binaries;
 
-mod ground;
+mod sandbox;
 
 mod pki;
 
@@ -16,13 +16,13 @@ mod node;
 
 mod product;
 
-mod definitions;
+mod crds;
 
 mod volumes;
 
 mod applications;
 
-mod lives;
+mod pod_watch;
 
 mod pods;
 
@@ -37,16 +37,16 @@ use crate::process::{self, Finished, Process};
 use crate::wait;
 
 pub use applications::{caller, placed, server, server_pod};
-pub use definitions::Definitions;
+pub use crds::Definitions;
 pub use image::Image;
-pub use lives::{Pod, Pods};
+pub use pod_watch::{Pod, Pods};
 pub use pods::{connect_from, program};
 pub use product::{chart, helm};
 pub use settings::NODE_ADDRESS;
 
 use binaries::Kubernetes as Programs;
-use ground::Ground;
 use pki::Pki;
+use sandbox::Ground;
 
 /// One call of a program. None waits longer by itself: `maille check` does for five minutes where controllers are starting.
 const CALL_LIMIT: Duration = Duration::from_secs(330);

@@ -13,7 +13,7 @@ pub mod process;
 
 pub mod help;
 
-pub mod account;
+pub mod proc_stats;
 
 pub mod client;
 
@@ -37,13 +37,13 @@ pub mod identity;
 
 pub mod fleet;
 
-pub mod stream;
+pub mod xds_stream;
 
 pub mod sidecar;
 
 pub mod mesh;
 
-pub mod programs;
+pub mod grpc_apps;
 
 pub mod kubernetes;
 

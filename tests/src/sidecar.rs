@@ -13,12 +13,12 @@ use tempfile::TempDir;
 use tokio::process::Command;
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
-use crate::account;
 use crate::admin;
 use crate::binaries::Binaries;
 use crate::client;
 use crate::cluster::{Cluster, TRUST_DOMAIN};
 use crate::ports;
+use crate::proc_stats;
 use crate::process::Process;
 use crate::wait;
 
@@ -378,6 +378,6 @@ impl Sidecar {
             .as_ref()
             .and_then(Process::pid)
             .context("the proxy does not run")?;
-        account::anonymous(pid)
+        proc_stats::anonymous(pid)
     }
 }

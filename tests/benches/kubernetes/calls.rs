@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 use crate::quantile;
-use crate::side::{Side, Turn};
 use crate::table::{note, row};
+use crate::testbed::{Side, Turn};
 
 /// New endpoints that are waited for.
 const CHANGES: usize = 50;

@@ -12,15 +12,15 @@ use tokio::time::sleep;
 mod admission;
 mod caller;
 mod calls;
-mod fleet;
+mod scale;
 mod memory;
 mod metrics;
 mod outage;
 mod ready;
-mod side;
+mod testbed;
 mod table;
 
-use side::Side;
+use testbed::Side;
 
 /// Its pods have native sidecars; those of `ENVOY` have Envoys, those of `PLAIN` none.
 const MESHED: &str = "meshed";
@@ -52,7 +52,7 @@ fn main() -> anyhow::Result<()> {
         calls::changes(&mut envoy, ", with Envoys").await?;
         calls::load(&mut plain, &mut meshed).await?;
         outage::run(cluster, &mut meshed, &mut envoy).await?;
-        fleet::run(cluster).await
+        scale::run(cluster).await
     })
 }
 

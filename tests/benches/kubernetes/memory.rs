@@ -1,11 +1,11 @@
 //! What processes have for themselves, and with what is mapped from files.
 
-use maille_tests::account;
 use maille_tests::kubernetes::program;
+use maille_tests::proc_stats;
 
 use crate::CONTROLLERS;
-use crate::side::Side;
 use crate::table::row;
+use crate::testbed::Side;
 
 /// Bytes in a million of them.
 const MEGABYTE: f64 = 1e6;
@@ -13,7 +13,7 @@ const MEGABYTE: f64 = 1e6;
 /// Of a program in a pod: its own memory, and all that is resident, in megabytes.
 pub(crate) fn of(pod: &str, name: &str) -> anyhow::Result<[f64; 2]> {
     let pid = program(pod, name)?.as_raw_pid().unsigned_abs();
-    let kib = [account::anonymous(pid)?, account::memory(pid)?];
+    let kib = [proc_stats::anonymous(pid)?, proc_stats::memory(pid)?];
     Ok(kib.map(|kib| kib as f64 * 1024.0 / MEGABYTE))
 }
 

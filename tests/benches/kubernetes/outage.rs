@@ -12,8 +12,8 @@ use serde_json::Value;
 use tokio::time::{Instant, interval, sleep};
 
 use crate::ready::until_ready;
-use crate::side::{Side, Turn};
 use crate::table::row;
+use crate::testbed::{Side, Turn};
 use crate::{CONTROLLERS, MESHED, SYSTEM};
 
 /// Requests a second while a second endpoint takes its share, of which two fifths count as one.

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use maille_tests::account;
+use maille_tests::proc_stats;
 
 /// A pair under measurement; its processes end with it.
 pub(crate) struct Pair {
@@ -51,13 +51,16 @@ impl Pair {
 
     /// CPU time of all its processes so far.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
-        self.pids.iter().map(|pid| account::cpu(*pid)).sum()
+        self.pids.iter().map(|pid| proc_stats::cpu(*pid)).sum()
     }
 
     /// Resident memory of its largest process, KiB.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
-        let sizes: anyhow::Result<Vec<u64>> =
-            self.pids.iter().map(|pid| account::memory(*pid)).collect();
+        let sizes: anyhow::Result<Vec<u64>> = self
+            .pids
+            .iter()
+            .map(|pid| proc_stats::memory(*pid))
+            .collect();
         Ok(sizes?.into_iter().max().unwrap_or(0))
     }
 }

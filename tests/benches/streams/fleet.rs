@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::account;
+use maille_tests::proc_stats;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
@@ -68,7 +68,7 @@ impl Fleet {
     /// CPU of all generators.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let pids = self.generators.iter().filter_map(|one| one.child.id());
-        pids.map(account::cpu).sum()
+        pids.map(proc_stats::cpu).sum()
     }
 }
 

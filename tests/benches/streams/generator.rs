@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use maille_tests::identity::Caller;
-use maille_tests::stream::{self, Stream};
+use maille_tests::xds_stream::{self, Stream};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -171,7 +171,7 @@ impl Sidecar {
         }
         loop {
             let response = stream.response().await?;
-            stream.send(&stream::ack(&response))?;
+            stream.send(&xds_stream::ack(&response))?;
             if self.take(&response) {
                 let next = self.round.map_or(0, |round| round + 1);
                 self.round = Some(next);
@@ -189,9 +189,9 @@ impl Sidecar {
                 _ => &[],
             };
             DeltaDiscoveryRequest {
-                node: (place == 0).then(|| stream::node(&self.node, "client")),
+                node: (place == 0).then(|| xds_stream::node(&self.node, "client")),
                 initial_resource_versions: self.held[place].iter().cloned().collect(),
-                ..stream::subscribe(*kind, named)
+                ..xds_stream::subscribe(*kind, named)
             }
         };
         CLOSURE.iter().enumerate().map(request).collect()

@@ -3,17 +3,17 @@
 //! was killed. Below each line stands what a bare server of the same libraries costs. `make bench` runs it; `STREAMS` (sizes, with commas), `ENVOYS` and `CHANGES` make it shorter.
 #![allow(clippy::print_stdout, reason = "a bench prints its figures")]
 
-mod anchors;
+mod references;
 mod bare;
 mod fleet;
 mod generator;
 mod measure;
-mod setting;
+mod fixture;
 
 use anyhow::Context;
 
+use crate::fixture::Setting;
 use crate::measure::Figures;
-use crate::setting::Setting;
 
 /// The controller's, so that the bare server has the same.
 #[global_allocator]
@@ -40,7 +40,7 @@ fn main() -> anyhow::Result<()> {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn bench() -> anyhow::Result<()> {
-    setting::raise_open_files()?;
+    fixture::raise_open_files()?;
     let sizes = std::env::var("STREAMS").unwrap_or_else(|_| SIZES.to_owned());
     let (envoys, changes) = (number("ENVOYS", ENVOYS)?, number("CHANGES", CHANGES)?);
     let mut setting = Setting::prepare(envoys).await?;
@@ -54,7 +54,7 @@ async fn bench() -> anyhow::Result<()> {
         println!("{}", figures.line(size));
         println!("{}", measure::bare(&setting, size, changes).await?);
     }
-    println!("{}", anchors::OTHERS);
+    println!("{}", references::OTHERS);
     Ok(())
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use maille_tests::account;
+use maille_tests::proc_stats;
 
 use crate::bare::Bare;
+use crate::fixture::{Setting, TARGET};
 use crate::fleet::Fleet;
-use crate::setting::{Setting, TARGET};
 
 /// What is measured of one size.
 pub(crate) struct Figures {
@@ -96,10 +96,10 @@ pub(crate) async fn run(
 pub(crate) async fn bare(setting: &Setting, size: usize, changes: usize) -> anyhow::Result<String> {
     let mut server = Bare::start().await?;
     let pid = server.pid()?;
-    let rest = account::memory(pid)?;
+    let rest = proc_stats::memory(pid)?;
     let mut fleet = Fleet::start(&setting.identity, &[server.address], size)?;
     fleet.round(0).await?;
-    let stream_kib = account::memory(pid)?.saturating_sub(rest) as f64 / size as f64;
+    let stream_kib = proc_stats::memory(pid)?.saturating_sub(rest) as f64 / size as f64;
     let mut all = Vec::new();
     for number in 1..=changes {
         let act = async || server.change().await;
@@ -125,7 +125,7 @@ async fn change(
     fleet: &mut Fleet,
     number: usize,
 ) -> anyhow::Result<Change> {
-    let cpu = [account::cpu(pid)?, fleet.cpu()?];
+    let cpu = [proc_stats::cpu(pid)?, fleet.cpu()?];
     let begin = unix_us()?;
     act().await?;
     let mut times: Vec<f64> = fleet
@@ -139,7 +139,7 @@ async fn change(
         after.saturating_sub(before).as_secs_f64() * 1e6 / times.len() as f64
     };
     Ok(Change {
-        push_us: each(account::cpu(pid)?, cpu[0]),
+        push_us: each(proc_stats::cpu(pid)?, cpu[0]),
         generator_us: each(fleet.cpu()?, cpu[1]),
         half_ms: quantile(&times, 0.5),
         most_ms: quantile(&times, 0.99),

@@ -10,9 +10,9 @@ use maille_tests::cluster::Cluster;
 use maille_tests::wait;
 use tokio::task::JoinSet;
 
-use crate::contestant::{Contestant, Writer};
+use crate::subject::{Contestant, Writer};
 
-mod contestant;
+mod subject;
 mod etcd;
 
 /// Rounds in which both take turns; medians are over them.

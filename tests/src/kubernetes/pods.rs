@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use rustix::process::Pid;
 
-use super::ground::Network;
+use super::sandbox::Network;
 
 /// Everything is on one node: what takes longer goes nowhere.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);

@@ -2,4 +2,4 @@
 
 mod envoy;
 mod faults;
-pub(crate) mod first_steps;
+pub(crate) mod getting_started;

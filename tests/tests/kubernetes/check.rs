@@ -2,7 +2,7 @@
 //! check report it.
 
 mod installed;
-mod pre;
+mod preflight;
 
 use maille_tests::kubernetes::Kubernetes;
 use serde_json::{Value, json};

@@ -8,7 +8,7 @@ use maille_tests::kubernetes::{Kubernetes, caller, program, server, server_pod};
 use maille_tests::wait;
 use serde_json::{Value, json};
 
-use crate::calls::first_steps::{NOBODY, answered, identity};
+use crate::calls::getting_started::{NOBODY, answered, identity};
 
 const SHOP: &str = "shop";
 /// Nobody marks it.

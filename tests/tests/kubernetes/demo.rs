@@ -12,7 +12,7 @@ use maille_tests::process::{self, Process};
 use maille_tests::wait;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::calls::first_steps::identity;
+use crate::calls::getting_started::identity;
 
 const SHOP: &str = "shop";
 const CALLERS: [&str; 2] = ["web", "batch"];

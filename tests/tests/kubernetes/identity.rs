@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use xds_api::maille::v1::{CertifyRequest, CertifyResponse};
 
 use crate::install::SYSTEM;
-use crate::watching::SETTLE_LIMIT;
+use crate::sync::SETTLE_LIMIT;
 
 const SHOP: &str = "shop";
 const OTHER_HOST: &str = "other.shop";

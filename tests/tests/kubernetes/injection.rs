@@ -18,7 +18,7 @@ use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS};
 use maille_tests::{process, wait};
 use serde_json::{Value, json};
 
-use crate::watching::SETTLE_LIMIT;
+use crate::sync::SETTLE_LIMIT;
 
 /// Random pods.
 const PODS: usize = 1_000;

@@ -12,7 +12,7 @@ use maille_tests::sidecar::{Plan, Sidecar};
 use maille_tests::{client, tls, wait};
 use serde_json::{Value, json};
 
-use crate::watching::{SETTLE_LIMIT, controllers};
+use crate::sync::{SETTLE_LIMIT, controllers};
 
 const SHOP: &str = "shop";
 

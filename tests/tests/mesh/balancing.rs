@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::ejection::{all_three, pool, spread};
+use super::outlier_ejection::{all_three, pool, spread};
 use super::timeouts::deaf;
 
 /// Requests that nobody refuses arrive in milliseconds.

@@ -1,6 +1,6 @@
 //! Programs with gRPC's xDS in them, calling and called by every kind of member: once with the C core (from Python), once with grpc-go.
 
-mod calls;
+mod grpc_routes;
 mod routes;
 
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use maille_tests::ports;
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use serde_json::{Value, json};
 
-use maille_tests::programs::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
 
 macro_rules! for_each_library {
     ($($test:ident),+ $(,)?) => {
@@ -57,7 +57,7 @@ async fn a_program_calls_every_kind_of_server_and_is_known_there(
     ];
     for (at, (kind, answers)) in servers.into_iter().enumerate() {
         let name = format!("server-{at}");
-        let server = Server::start(&cluster, programs::plan(&name, kind), answers).await?;
+        let server = Server::start(&cluster, grpc_apps::plan(&name, kind), answers).await?;
         let call = Call::of(library, &caller, &target(&name));
         let tally = until(&call, "is answered", |tally| tally.ok == 1).await?;
         let seen: Vec<_> = tally.identities.keys().collect();
@@ -72,7 +72,7 @@ async fn every_kind_of_sidecar_calls_a_program_and_is_known_there(
     library: Grpc,
 ) -> anyhow::Result<()> {
     let cluster = Cluster::found(1).await?;
-    let server = Server::start(&cluster, programs::plan("program", Kind::Grpc), library).await?;
+    let server = Server::start(&cluster, grpc_apps::plan("program", Kind::Grpc), library).await?;
     for kind in [Kind::Native, Kind::Envoy] {
         let (caller, listen) = caller(&cluster, kind, "program").await?;
         let call = Call::plain(library, listen);
@@ -91,10 +91,10 @@ async fn a_program_prefers_near_endpoints(library: Grpc) -> anyhow::Result<()> {
     let caller = Sidecar::start(&cluster, plan).await?;
     let mut servers = Vec::new();
     for name in ["one", "two"] {
-        let plan = programs::plan(name, Kind::Native).label("group", "spread");
+        let plan = grpc_apps::plan(name, Kind::Native).label("group", "spread");
         servers.push(Server::start(&cluster, plan, Grpc::C).await?);
     }
-    let spread = programs::service("spread", ("group", "spread"));
+    let spread = grpc_apps::service("spread", ("group", "spread"));
     let at = |name: &str, locality: &str| {
         let spec = json!({"serviceAccount": name, "locality": locality});
         object("Workload", name, &spec)
@@ -121,7 +121,7 @@ async fn a_program_prefers_near_endpoints(library: Grpc) -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_is_in_the_mesh_by_its_agents_port() -> anyhow::Result<()> {
     let cluster = Cluster::found(1).await?;
-    let _server = Server::start(&cluster, programs::plan("server", Kind::Grpc), Grpc::C).await?;
+    let _server = Server::start(&cluster, grpc_apps::plan("server", Kind::Grpc), Grpc::C).await?;
     let plan = Plan::caller(NAMESPACE, "caller").of(Kind::Grpc);
     let agent = ports::free();
     let change = |config: &mut Value| config["agent"]["port"] = json!(agent.port());

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
-use maille_tests::{account, process};
+use maille_tests::{proc_stats, process};
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
@@ -64,8 +64,8 @@ impl Subject {
             .and_then(process::Process::pid)
             .context("no process")?;
         Ok(Self {
-            resident_kib: account::memory(pid)?,
-            cpu: account::cpu(pid)?,
+            resident_kib: proc_stats::memory(pid)?,
+            cpu: proc_stats::cpu(pid)?,
             cluster,
             pid,
         })
@@ -86,8 +86,8 @@ impl Subject {
 
     /// Measures CPU time rather than elapsed time, which depends on the load of the machine.
     fn check_cost(&self, what: &str, memory_kib: u64, seconds: u64) -> anyhow::Result<()> {
-        let grown = account::peak(self.pid)?.saturating_sub(self.resident_kib);
-        let cpu = account::cpu(self.pid)?.saturating_sub(self.cpu);
+        let grown = proc_stats::peak(self.pid)?.saturating_sub(self.resident_kib);
+        let cpu = proc_stats::cpu(self.pid)?.saturating_sub(self.cpu);
         let cost = format!("{what}: {grown} KiB, {cpu:?} of CPU");
         println!("{cost}");
         ensure!(grown < memory_kib && cpu.as_secs() < seconds, cost);

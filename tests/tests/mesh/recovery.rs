@@ -14,8 +14,8 @@ use maille_tests::sidecar::{Plan, Sidecar};
 use maille_tests::wait;
 use serde_json::json;
 
-use crate::history::{applied, mark, marked};
 use crate::members::{is_refused, is_voter};
+use crate::monotonic_versions::{applied, mark, marked};
 
 /// It reads a small log, and asks two controllers.
 const RECOVER_LIMIT: Duration = Duration::from_secs(30);

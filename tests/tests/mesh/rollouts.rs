@@ -10,14 +10,14 @@ use maille_tests::check::Checker;
 use maille_tests::client;
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
+use maille_tests::grpc_apps::{Watcher, target};
 use maille_tests::mesh::{Mesh, NAMESPACE, object, route, service};
-use maille_tests::programs::{Watcher, target};
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use crate::told::told;
+use crate::csds::told;
 
 /// A push and its acknowledgement, on a busy machine.
 const PUSH_LIMIT: Duration = Duration::from_secs(20);

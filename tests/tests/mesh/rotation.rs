@@ -10,8 +10,8 @@ use anyhow::{Context, ensure};
 use maille_tests::application::Application;
 use maille_tests::binaries::Grpc;
 use maille_tests::cluster::Cluster;
+use maille_tests::grpc_apps::{self, Call, Server, until};
 use maille_tests::mesh::{NAMESPACE, answers, ask, object, service};
-use maille_tests::programs::{self, Call, Server, until};
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use maille_tests::{ports, wait};
 use rustix::process::Signal;
@@ -111,7 +111,7 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
     let _native = server(&cluster, Kind::Native, "native").await?;
     let _envoy = server(&cluster, Kind::Envoy, "envoy").await?;
     let (_, stopped) = server(&cluster, Kind::Envoy, "stopped").await?;
-    let program = programs::plan("program", Kind::Grpc);
+    let program = grpc_apps::plan("program", Kind::Grpc);
     let _program = Server::start(&cluster, program, Grpc::C).await?;
     let (_by_native, by_native) =
         caller(&cluster, Kind::Native, &["native", "envoy", "program"]).await?;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::ejection::{all_three, spread};
+use super::outlier_ejection::{all_three, spread};
 
 for_each_kind!(
     ports_and_namespaces_lead_where_they_say,

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use xds_api::generated::maille::v1::ProxiesRequest;
 
 use super::balancing::sticks;
-use super::ejection::{pool, spread};
+use super::outlier_ejection::{pool, spread};
 
 fn settings(spec: &Value) -> String {
     json!({

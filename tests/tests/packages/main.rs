@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod images;
-mod machine;
+mod systemd;
 
 use std::collections::BTreeMap;
 use std::fs;

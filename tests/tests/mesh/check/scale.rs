@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::service;
 use maille_tests::process::Process;
-use maille_tests::{account, tier};
+use maille_tests::{proc_stats, tier};
 use serde_json::Value;
 
 /// An unoptimised controller needs longer than the default to hash the largest mesh.
@@ -23,21 +23,21 @@ const CPU_SLACK: Duration = Duration::from_millis(50);
 async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)> {
     let process = cluster.controllers[0].process.as_ref();
     let pid = process.and_then(Process::pid).context("it runs")?;
-    account::forget_peak(pid)?;
-    let resident = account::memory(pid)?;
+    proc_stats::forget_peak(pid)?;
+    let resident = proc_stats::memory(pid)?;
     let mut cheapest = Duration::MAX;
     for round in 0..ROUNDS {
         // A change defeats any cache of the previous round.
         let change = service(&format!("{label}-{round}"), "app", "http");
         cluster.apply(&change.to_string()).await?;
-        let before = account::cpu(pid)?;
+        let before = proc_stats::cpu(pid)?;
         for command in [&["check"][..], &["status"], &["status", "-ojson"]] {
             let done = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
             ensure!(done.code == Some(0), "{done:?}");
         }
-        cheapest = cheapest.min(account::cpu(pid)?.saturating_sub(before));
+        cheapest = cheapest.min(proc_stats::cpu(pid)?.saturating_sub(before));
     }
-    Ok((cheapest, account::peak(pid)?.saturating_sub(resident)))
+    Ok((cheapest, proc_stats::peak(pid)?.saturating_sub(resident)))
 }
 
 #[tokio::test(flavor = "multi_thread")]

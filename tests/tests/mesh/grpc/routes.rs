@@ -8,7 +8,7 @@ use maille_tests::mesh::{NAMESPACE, policy, route};
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use serde_json::{Value, json};
 
-use maille_tests::programs::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
 
 super::for_each_library!(what_is_written_is_kept);
 
@@ -180,15 +180,15 @@ async fn what_is_written_is_kept(library: Grpc) -> anyhow::Result<()> {
     let mut servers = Vec::new();
     // Behind sidecars: a server of grpcio 1.85.1 that has xDS in it aborts where a call ends in an error before it has sent anything.
     for name in ["one", "two", "three"] {
-        let plan = programs::plan(name, Kind::Native).label("app", "pool");
+        let plan = grpc_apps::plan(name, Kind::Native).label("app", "pool");
         servers.push(Server::start(&cluster, plan.label("own", name), library).await?);
     }
     let cases: Vec<Case> = routes().into_iter().chain(policies()).collect();
     let mut documents: Vec<String> = ["one", "two"]
-        .map(|name| programs::service(name, ("own", name)))
+        .map(|name| grpc_apps::service(name, ("own", name)))
         .into();
     for case in &cases {
-        documents.push(programs::service(case.name, ("app", "pool")));
+        documents.push(grpc_apps::service(case.name, ("app", "pool")));
         documents.extend(case.rules.as_ref().map(|rules| route(case.name, rules)));
         documents.extend(case.policy.as_ref().map(|spec| policy(case.name, spec)));
     }

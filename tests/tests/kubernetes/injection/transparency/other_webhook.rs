@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::pod;
 use crate::injection::try_out;
-use crate::watching::SETTLE_LIMIT;
+use crate::sync::SETTLE_LIMIT;
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     // The API server calls webhook configurations in the order of their names.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::pod;
 use crate::injection::{make_namespace, try_out};
-use crate::watching::SETTLE_LIMIT;
+use crate::sync::SETTLE_LIMIT;
 
 /// Returns a rule's kind and spec, and resources that it rejects.
 fn rules() -> Vec<(&'static str, Value, Value)> {

@@ -14,7 +14,7 @@ use maille_tests::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use maille_tests::programs::{Watcher, target};
+use maille_tests::grpc_apps::{Watcher, target};
 
 /// A push, a NACK, a lost stream.
 const SEEN_LIMIT: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use maille_tests::wait;
 use serde_json::json;
 use xds_api::generated::maille::v1 as api;
 
-use crate::standing::whose_certificate_has_ended_is_named;
+use crate::proxy_status::whose_certificate_has_ended_is_named;
 
 /// All of them wait until certificates have ended: they do it at the same time, each in a mesh of its own.
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use serde_json::json;
 
-use maille_tests::programs::{Watcher, target};
+use maille_tests::grpc_apps::{Watcher, target};
 
 /// Between two switches of one client or another.
 const SWITCH_EVERY: u64 = 10;

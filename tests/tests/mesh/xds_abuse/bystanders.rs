@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
-use maille_tests::stream::{self, Stream};
+use maille_tests::xds_stream::{self, Stream};
 use tokio::task::JoinSet;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::type_url::TypeUrl;
@@ -67,7 +67,7 @@ async fn endpoints(stream: &mut Stream) -> anyhow::Result<()> {
     let come = async {
         loop {
             let response = stream.response().await?;
-            stream.send(&stream::ack(&response))?;
+            stream.send(&xds_stream::ack(&response))?;
             let kind = TypeUrl::parse(&response.type_url);
             if kind == Some(TypeUrl::Endpoints) && !response.resources.is_empty() {
                 return anyhow::Ok(());
@@ -81,11 +81,13 @@ async fn endpoints(stream: &mut Stream) -> anyhow::Result<()> {
 /// The first requests of a client that wants the service.
 pub(super) fn opening(node: &str, account: &str) -> Vec<DeltaDiscoveryRequest> {
     let first = DeltaDiscoveryRequest {
-        node: Some(stream::node(node, account)),
-        ..stream::subscribe(TypeUrl::Listener, &["out/app.bench:80"])
+        node: Some(xds_stream::node(node, account)),
+        ..xds_stream::subscribe(TypeUrl::Listener, &["out/app.bench:80"])
     };
     let rest = [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route];
-    let rest = rest.into_iter().map(|kind| stream::subscribe(kind, &[]));
+    let rest = rest
+        .into_iter()
+        .map(|kind| xds_stream::subscribe(kind, &[]));
     std::iter::once(first).chain(rest).collect()
 }
 

@@ -6,7 +6,7 @@ use maille_tests::mesh::{NAMESPACE, object};
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use serde_json::{Value, json};
 
-use maille_tests::programs::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
 
 super::for_each_library!(a_call_goes_where_the_most_exact_rule_says);
 
@@ -24,11 +24,11 @@ async fn a_call_goes_where_the_most_exact_rule_says(library: Grpc) -> anyhow::Re
     let program = Sidecar::start(&cluster, plan).await?;
     let mut servers = Vec::new();
     for name in ["one", "two", "three"] {
-        let plan = programs::plan(name, Kind::Native);
+        let plan = grpc_apps::plan(name, Kind::Native);
         servers.push(Server::start(&cluster, plan, library).await?);
     }
     cluster
-        .apply(&programs::service("called", ("app", "one")))
+        .apply(&grpc_apps::service("called", ("app", "one")))
         .await?;
     let (_native, by_native) = super::caller(&cluster, Kind::Native, "called").await?;
     let (_envoy, by_envoy) = super::caller(&cluster, Kind::Envoy, "called").await?;

@@ -10,8 +10,8 @@ use maille_tests::cluster::Cluster;
 use maille_tests::identity;
 use maille_tests::mesh::service;
 use maille_tests::process::{Finished, run};
-use maille_tests::stream::{self, Stream};
 use maille_tests::wait;
+use maille_tests::xds_stream::{self, Stream};
 use xds_api::maille::v1::CertifyRequest;
 use xds_api::type_url::TypeUrl;
 
@@ -140,8 +140,8 @@ async fn a_certificate_reaches_as_far_as_its_role_and_every_refusal_is_recorded(
         .tls(b"h2")?;
     let xds = cluster.controllers[0].address("xds");
     let mut stream = Stream::open(stranger, xds).await?;
-    let mut first = stream::subscribe(TypeUrl::Listener, &["out/app.shop:80"]);
-    first.node = Some(stream::node("shop/app", "app"));
+    let mut first = xds_stream::subscribe(TypeUrl::Listener, &["out/app.shop:80"]);
+    first.node = Some(xds_stream::node("shop/app", "app"));
     stream.send(&first)?;
     let status = stream.ended().await;
     ensure!(status.code() == tonic::Code::PermissionDenied, "{status:?}");

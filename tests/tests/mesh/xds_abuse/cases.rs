@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
-use maille_tests::stream::{self, Stream};
+use maille_tests::xds_stream::{self, Stream};
 use tokio::task::JoinSet;
 use tonic::Status;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
@@ -14,7 +14,7 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::type_url::TypeUrl;
 
 use super::Site;
-use super::neighbours::{backend, opening};
+use super::bystanders::{backend, opening};
 
 /// For one answer, in a debug build on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -152,7 +152,7 @@ async fn served(stream: &mut Stream) -> anyhow::Result<()> {
     let come = async {
         loop {
             let response = stream.response().await?;
-            stream.send(&stream::ack(&response))?;
+            stream.send(&xds_stream::ack(&response))?;
             if response.type_url == TypeUrl::Endpoints.as_str() && !response.resources.is_empty() {
                 return anyhow::Ok(());
             }
@@ -165,7 +165,7 @@ async fn served(stream: &mut Stream) -> anyhow::Result<()> {
 
 /// Asks for the endpoints once more and gets them: nothing that was done before has harmed the stream.
 async fn still_served(stream: &mut Stream) -> anyhow::Result<String> {
-    stream.send(&stream::subscribe(TypeUrl::Endpoints, &["*"]))?;
+    stream.send(&xds_stream::subscribe(TypeUrl::Endpoints, &["*"]))?;
     served(stream).await?;
     Ok("silence, and is served".to_owned())
 }
@@ -279,14 +279,14 @@ async fn many_names(site: &Site, node: &str) -> anyhow::Result<String> {
             .map(|number| format!("out/n-{batch}-{number}.bench:80"))
             .collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        stream::subscribe(TypeUrl::Listener, &names)
+        xds_stream::subscribe(TypeUrl::Listener, &names)
     });
     refused_for(&mut stream, batches).await
 }
 
 async fn long_names(site: &Site, node: &str) -> anyhow::Result<String> {
     let mut stream = begun(site, node).await?;
-    stream.send(&stream::subscribe(
+    stream.send(&xds_stream::subscribe(
         TypeUrl::Listener,
         &["n".repeat(1025).as_str()],
     ))?;
@@ -300,7 +300,7 @@ async fn nacks(site: &Site, node: &str) -> anyhow::Result<String> {
     for change in 0..changes {
         site.cluster.apply(&backend(1000 + change)).await?;
         let response = tokio::time::timeout(LIMIT, stream.response()).await??;
-        let mut nack = stream::ack(&response);
+        let mut nack = xds_stream::ack(&response);
         nack.error_detail = Some(rpc::Status {
             code: 3,
             message: "it is not to my liking".to_owned(),
@@ -309,11 +309,11 @@ async fn nacks(site: &Site, node: &str) -> anyhow::Result<String> {
         stream.send(&nack)?;
     }
     // What comes next is the answer to this, and no repetition of what was rejected.
-    stream.send(&stream::subscribe(TypeUrl::Route, &["*"]))?;
+    stream.send(&xds_stream::subscribe(TypeUrl::Route, &["*"]))?;
     let next = tokio::time::timeout(LIMIT, async {
         loop {
             let response = stream.response().await?;
-            stream.send(&stream::ack(&response))?;
+            stream.send(&xds_stream::ack(&response))?;
             if !response.resources.is_empty() {
                 return anyhow::Ok(response);
             }

@@ -15,7 +15,7 @@ use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use maille_tests::wait;
 use serde_json::{Value, json};
 
-use maille_tests::programs::{self, Call, Server, Tally, target, until};
+use maille_tests::grpc_apps::{self, Call, Server, Tally, target, until};
 
 /// Reports come once a second; an Envoy whose stream has ended opens the next after five.
 const LIMIT: Duration = Duration::from_secs(40);
@@ -199,7 +199,7 @@ async fn a_proxyless_client_reports_its_load() -> anyhow::Result<()> {
     let often = |config: &mut Value| config["loadReportSeconds"] = json!(1);
     let cluster = Cluster::found_with(1, often).await?;
     let agent = Sidecar::start(&cluster, Plan::caller(NAMESPACE, "program").of(Kind::Grpc)).await?;
-    let plan = programs::plan("greeter", Kind::Native);
+    let plan = grpc_apps::plan("greeter", Kind::Native);
     let server = Server::start(&cluster, plan, Grpc::C).await?;
     let call = Call::of(Grpc::C, &agent, &target("greeter"));
     until(&call, "is answered", |tally| tally.ok == 1).await?;
@@ -261,7 +261,7 @@ async fn native_and_envoy_reporters_are_listed_and_a_viewer_sees_its_namespaces(
         ensure!(told.contains(&(quoted(name), reports)), "{told:?}");
     }
     for (namespace, seen) in [(NAMESPACE, 2), ("other", 0)] {
-        let admin = crate::told::viewer(&stage.cluster, namespace).await?;
+        let admin = crate::csds::viewer(&stage.cluster, namespace).await?;
         let (lines, told) = reporters(&admin).await?;
         ensure!(lines == seen && told.is_empty() == (seen == 0), "{told:?}");
     }

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use xds_api::node::ENVOY_AGENT;
 
-use crate::standing;
+use crate::proxy_status;
 
 /// `maille apply --wait=<limit>` of a document.
 fn command(mesh: &Mesh, document: &str, limit: &str) -> anyhow::Result<Command> {
@@ -114,7 +114,7 @@ async fn what_an_envoy_refuses_fails_the_wait_with_its_own_words() -> anyhow::Re
     );
     // As long as it does, it is named by its version and its words, and with what to do.
     let words = "program size";
-    standing::until(&mesh.cluster, "shop/caller", "refuses it", |own| {
+    proxy_status::until(&mesh.cluster, "shop/caller", "refuses it", |own| {
         let text = own["lastNack"].as_str().unwrap_or_default();
         own["kind"] == ENVOY_AGENT && own["version"] != "" && text.contains(words)
     })

@@ -8,7 +8,7 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 
 use crate::install::SYSTEM;
-use crate::watching::SETTLE_LIMIT;
+use crate::sync::SETTLE_LIMIT;
 
 const TEAM: &str = "shop-team";
 /// `maille`: not allowed.

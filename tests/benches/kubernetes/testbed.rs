@@ -11,8 +11,8 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::{Patch, PatchParams, WatchEvent, WatchParams};
-use maille_tests::account;
 use maille_tests::kubernetes::{Kubernetes, program, server_pod};
+use maille_tests::proc_stats;
 use maille_tests::wait;
 use rustix::process::Pid;
 use serde_json::{Value, json};
@@ -116,11 +116,11 @@ impl Side {
     /// Has the other server take the place of the one that is live.
     pub(crate) async fn turn(&mut self) -> anyhow::Result<Turn> {
         let [_, other] = self.servers.clone();
-        let before = account::cpu_by_program()?;
+        let before = proc_stats::cpu_by_program()?;
         let of_service = format!("kubernetes.io/service-name={SERVICE}");
         let of_service = WatchParams::default().labels(&of_service);
         let news = self.slices.watch(&of_service, "0").await?;
-        let stalled = account::stalled();
+        let stalled = proc_stats::stalled();
         let changed = async {
             mark(&self.pods, &other, true).await?;
             Ok(Instant::now())
@@ -129,11 +129,11 @@ impl Side {
             tokio::try_join!(changed, listed(news, &other), self.caller.until(&other))
                 .with_context(|| format!("a change in the namespace {}", self.namespace))?;
         let since = |before: [Duration; 2]| {
-            let [cpu, disk] = account::stalled()?;
+            let [cpu, disk] = proc_stats::stalled()?;
             Some([cpu - before[0], disk - before[1]])
         };
         let stalled = stalled.and_then(since);
-        let mut used = account::cpu_by_program()?;
+        let mut used = proc_stats::cpu_by_program()?;
         for (program, used) in &mut used {
             let before = before.get(program).copied().unwrap_or_default();
             *used = used.saturating_sub(before);
@@ -171,7 +171,7 @@ impl Side {
     /// What all of its sidecars have used so far.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let used = self.sidecars.iter();
-        used.map(|pid| account::cpu(pid.as_raw_pid().unsigned_abs()))
+        used.map(|pid| proc_stats::cpu(pid.as_raw_pid().unsigned_abs()))
             .sum()
     }
 }

@@ -1,25 +1,25 @@
 //! A controller under pressure: clients that do what none should. Each gets a status and a text, or silence; its name is in the log; the
 //! controller's memory is bounded, and well-behaved clients are served beside it. Prints a table.
 
-mod moves;
-mod neighbours;
-mod offences;
-mod pace;
-mod silence;
+mod rebalance;
+mod bystanders;
+mod cases;
+mod accept_rate;
+mod stalled_clients;
 
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::account;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
+use maille_tests::proc_stats;
 use maille_tests::process::Process;
 use maille_tests::wait;
 use rustls::ClientConfig;
 use std::sync::Arc;
 
-use neighbours::Neighbours;
+use bystanders::Neighbours;
 
 /// A controller may grow by this much while an offender is there: twice the largest request, and what 100,000 names take.
 const GROWTH_KIB: u64 = 96 * 1024;
@@ -81,8 +81,8 @@ async fn measured(
 ) -> anyhow::Result<String> {
     let quiet = neighbours.round(&site.cluster).await?;
     let pid = site.pid()?;
-    let (before, cpu) = (account::memory(pid)?, account::cpu(pid)?);
-    account::forget_peak(pid)?;
+    let (before, cpu) = (proc_stats::memory(pid)?, proc_stats::cpu(pid)?);
+    proc_stats::forget_peak(pid)?;
     let mut committed = pin!(committed);
     let mut beside = Duration::ZERO;
     let got = loop {
@@ -94,9 +94,9 @@ async fn measured(
             break got;
         }
     };
-    let (peak, spent) = (account::peak(pid)?, account::cpu(pid)?);
+    let (peak, spent) = (proc_stats::peak(pid)?, proc_stats::cpu(pid)?);
     let again = neighbours.round(&site.cluster).await?;
-    let after = account::memory(pid)?;
+    let after = proc_stats::memory(pid)?;
     eprintln!(
         "{what:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>8} ms | {:>8} ms | {got}",
         before / 1024,
@@ -135,7 +135,7 @@ async fn whatever_a_client_sends_is_answered_and_bounded_and_the_others_are_serv
     let site = Site::found().await?;
     let mut neighbours = Neighbours::open(&site.cluster).await?;
     head();
-    for offence in offences::ALL {
+    for offence in cases::ALL {
         let name = format!("bench/{}", offence.node);
         let committed = (offence.commit)(&site, &name);
         let got = measured(&site, &mut neighbours, offence.what, committed).await?;

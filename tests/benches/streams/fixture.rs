@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use maille_tests::account;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
+use maille_tests::proc_stats;
 use maille_tests::process::Process;
 use maille_tests::sidecar::{Kind, Plan, Sidecar};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -62,7 +62,7 @@ impl Setting {
 
     /// Its resident memory, KiB.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
-        account::memory(self.pid()?)
+        proc_stats::memory(self.pid()?)
     }
 }
 

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use maille_tests::client;
 use maille_tests::identity;
-use maille_tests::stream::{self, Stream};
 use maille_tests::wait;
+use maille_tests::xds_stream::{self, Stream};
 use tokio::io::AsyncWriteExt;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::type_url::TypeUrl;
 
-use super::neighbours::Neighbours;
+use super::bystanders::Neighbours;
 use super::{Site, can_measure, head, measured};
 
 /// A minute of patience, a look every ten seconds, five to leave, and a busy machine.
@@ -30,8 +30,8 @@ async fn reads_nothing(site: &Site) -> anyhow::Result<()> {
         .collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     stream.send(&DeltaDiscoveryRequest {
-        node: Some(stream::node("bench/silent", "offender")),
-        ..stream::subscribe(TypeUrl::Listener, &names)
+        node: Some(xds_stream::node("bench/silent", "offender")),
+        ..xds_stream::subscribe(TypeUrl::Listener, &names)
     })?;
     let begin = Instant::now();
     wait::until("the connection is closed", READS_NOTHING, async || {
